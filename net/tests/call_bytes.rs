@@ -92,8 +92,7 @@ fn build_register_page() -> RegisterPage {
 }
 
 fn build_promise(is_time_unsteady: bool) -> Promise {
-    let mut promise = Promise::default();
-    promise.register = build_proposal();
+    let mut promise = Promise { register: build_proposal(), ..Promise::default() };
     promise.copy = is_time_unsteady.then(|| "copy".into());
     (promise.highest, promise.wall_micros, promise.stable_point) = (9, 10, Hlc(11));
     promise.is_time_unsteady = is_time_unsteady;
@@ -120,8 +119,8 @@ fn list_operations() -> [(&'static str, Operation); 4] {
         (operation.n, operation.is_sweep, operation.write) = (3, is_sweep, write);
         operation
     };
-    let mut write = Write::default();
-    write.body = ConditionalWrite::new(Condition::Equal(b"old"), Action::Put(b"new")).encode();
+    let body = ConditionalWrite::new(Condition::Equal(b"old"), Action::Put(b"new")).encode();
+    let mut write = Write { body, ..Write::default() };
     (write.context, write.token, write.first_attempt) = (build_context(), [9; 16], 10);
     (write.can_have_imports, write.surroundings.has_partners) = (true, true);
     write.max_value_bytes = 11;

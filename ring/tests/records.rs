@@ -4,7 +4,7 @@ use coronet_ring::causality::token_clock::{Reading, TokenClock};
 use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite, Decisions, RecordValue};
 use coronet_ring::data_types::{MutationError, TypedValue, plan_creation};
-use coronet_ring::rpc::operation::{LoneRound, Operation, Terms, Write};
+use coronet_ring::rpc::operation::{LoneRound, Operation, Write};
 use coronet_ring::rpc::register::Register;
 use coronet_ring::{Actor, Conflicts, Dot, Hlc, ObjectRef, merge_all, select_visible};
 
@@ -14,12 +14,14 @@ const NOW_MICROS: u64 = 1 << 50;
 fn import(stored: Option<&[u8]>) -> Decisions {
     let values = [b"a", b"b"].map(|bytes| RecordValue { is_typed: false, expiry: None, bytes });
     let record = RecordValue::encode_all(&values);
-    let mut write = Write::default();
-    write.body = ConditionalWrite::new(Condition::Absent, Action::Import(&record)).encode();
-    (write.first_attempt, write.max_value_bytes, write.token) = (NOW_MICROS, 1000, [7; 16]);
-    write.terms = Terms::default();
-    let mut operation = Operation::default();
-    operation.write = Some(write);
+    let write = Write {
+        body: ConditionalWrite::new(Condition::Absent, Action::Import(&record)).encode(),
+        first_attempt: NOW_MICROS,
+        max_value_bytes: 1000,
+        token: [7; 16],
+        ..Write::default()
+    };
+    let operation = Operation { write: Some(write), ..Operation::default() };
     let round = LoneRound { actor: Actor(1), ballot: 1, operations: vec![operation.into()] };
     let clock = TokenClock::new(NOW_MICROS, Reading::default(), false);
     round.decide(stored, clock, Hlc(0), None, &mut Register::default()).unwrap()

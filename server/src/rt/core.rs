@@ -29,6 +29,7 @@ const LONG_STEP_TIME: Duration = Duration::from_millis(1);
 
 /// A message from one core to another.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all are messages, and a box would allocate")]
 pub(super) enum Envelope {
     Message(CoreMessage),
     /// A connection for the receiving core, just accepted or dialed, or moved from another core.

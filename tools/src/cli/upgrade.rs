@@ -1,7 +1,5 @@
 //! `coronet cluster upgrade`, and the releases in `coronet status`.
 
-use std::time::Duration;
-
 use clap::Args;
 use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError, Topology};

@@ -85,8 +85,7 @@ pub fn build_voter_status(survey: &Survey, members: &Members) -> VoterStatus {
 }
 
 fn describe_voter(node: NodeId, state: VoterState, members: &Members) -> Voter {
-    let mut voter = Voter::default();
-    voter.node = node.to_string();
+    let mut voter = Voter { node: node.to_string(), ..Voter::default() };
     if let Some(member) = members.member(node) {
         let placed = members.placement_table().and_then(|table| table.node(node));
         voter.rack = placed.map_or(&member.rack, |placed| &placed.rack).clone();

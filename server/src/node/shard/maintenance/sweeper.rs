@@ -81,9 +81,7 @@ impl<E: NodeEnv> Sweeper<E> {
         {
             return registers.delete(id);
         }
-        let mut operation = Operation::default();
-        operation.n = keyspace.n;
-        operation.is_sweep = true;
+        let operation = Operation { n: keyspace.n, is_sweep: true, ..Operation::default() };
         self.context.send_consensus_request(ConsensusRequest {
             client: None,
             keyspace: keyspace.id,

@@ -134,9 +134,7 @@ fn build_request<E: NodeEnv>(
     write: Option<Write>,
 ) -> ConsensusRequest {
     let RoutedRequest { request, keyspace, key } = *routed;
-    let mut operation = Operation::default();
-    operation.n = keyspace.n;
-    operation.write = write;
+    let operation = Operation { n: keyspace.n, write, ..Operation::default() };
     ConsensusRequest {
         client: Some(request.build_client_reply(keyspace, key.hash, reply).into()),
         keyspace: keyspace.id,

@@ -49,6 +49,7 @@ pub(super) enum Pass {
 }
 
 /// How far this core has come as the issuing replica.
+#[expect(clippy::large_enum_variant, reason = "only returned, never stored")]
 enum Issued {
     /// The coordinator chooses the issuing replica.
     No,

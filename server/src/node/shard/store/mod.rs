@@ -60,7 +60,6 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_lsm::{Engine, WriteBatch};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::leaves::LeafSums;
 use coronet_ring::region::message::KeyPage;
 use coronet_ring::rpc::ReplicaError;
 use coronet_ring::{CoreId, Cycle, Hlc, KeyspaceId, PartitionId, SiblingRef, Subpartition};

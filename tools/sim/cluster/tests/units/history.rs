@@ -22,13 +22,9 @@ impl Scenario {
     }
 
     fn with_rules(rules: KeyRules) -> Scenario {
-        let mut history = History {
-            replicas: 3,
-            hosts: 3,
-            has_exact_clocks: true,
-            has_stable_disks: true,
-            ..History::default()
-        };
+        let mut history = History::default();
+        (history.replicas, history.hosts) = (3, 3);
+        (history.has_exact_clocks, history.has_stable_disks) = (true, true);
         history.add_key(KEY, rules);
         Scenario { history, now: 0 }
     }

@@ -45,13 +45,13 @@ pub enum Key {
 
 #[derive(Debug, Clone, Copy)]
 pub struct Call {
-    key: Key,
-    is_write: bool,
-    start: Nanos,
+    pub key: Key,
+    pub is_write: bool,
+    pub start: Nanos,
     /// [`NEVER`] for a write in doubt.
-    end: Nanos,
+    pub end: Nanos,
     /// The ticket, the count or the number of the page or banner; 0 for none.
-    number: u64,
+    pub number: u64,
 }
 
 pub(super) struct Crowds {
