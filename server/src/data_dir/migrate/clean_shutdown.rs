@@ -1,7 +1,7 @@
 //! The file `clean_shutdown`, which nodes have left at cluster version 1. A start removes it and
 //! renews the incarnation all the same: a copy of the directory may have issued further dots.
 
-use coronet_lsm::env::{File, PAGE_BYTES};
+use coronet_lsm::env::PAGE_BYTES;
 use coronet_ring::Incarnation;
 use coronet_ring::bytes::Reader;
 
