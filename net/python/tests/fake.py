@@ -23,7 +23,7 @@ class NodeConfig:
     epoch: int = 1
     in_flight: int = 1024
     clock_us: int = 1_000_000
-    features: int = 0
+    features: int = 6
     limits: Limits = Limits(17 << 20, 68 << 20, 64 << 10, 16 << 20)
     topology: bytes = pack("<BBHIH", 1, 1, 0, 0, 0)
 

@@ -16,20 +16,11 @@ class ClockTest(ScriptedTest):
         return [(write.header.first_attempt_us or 0) // HOUR_MICROS for write in self.log]
 
     async def test_each_attempt_has_the_whole_lifetime_as_a_duration(self) -> None:
-        node = await self.start_node(follow_script(Received.disconnect), NodeConfig(features=2))
+        node = await self.start_node(follow_script(Received.disconnect))
         client = await self.connect(node)
         await client.put("k", "v", ttl=0.0045)
         sent = [(write.header.expiry_ms, write.header.is_lifetime) for write in self.log]
         self.assertEqual(sent, [(5, True)] * 2)
-
-    async def test_expiry_for_an_older_node_follows_each_step_of_its_clock(self) -> None:
-        node = await self.start_node()
-        client = await self.connect(node)
-        for hour in (5, 9, 2):
-            node.config.clock_us = hour * HOUR_MICROS
-            await client.put("k", "v", ttl=3600)
-            self.assertEqual((self.log[-1].header.expiry_ms or 0) * 1000 // HOUR_MICROS, hour + 1)
-            self.assertFalse(self.log[-1].header.is_lifetime)
 
     async def test_wrong_clock_of_one_node_is_not_sent_to_another(self) -> None:
         nodes = await self.start_cluster(2)

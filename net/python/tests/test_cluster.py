@@ -11,7 +11,6 @@ from coronet import (
     ServerError,
     UnknownKeyspaceError,
 )
-from coronet._core.layout import _FEATURE_LIFETIMES
 from coronet._core.routing import find_partition
 from coronet._core.xxh3 import compute_xxh3
 
@@ -34,17 +33,6 @@ class RoutingTest(ScriptedTest):
         for key in map(find_key, range(12)):
             response = await client.get(key)
             self.assertEqual(int(response.info.node, 16), (compute_xxh3(key) & 0xFF) >> 6)
-
-    async def test_only_mutations_avoid_a_replica_of_an_earlier_release(self) -> None:
-        for features, receivers in [(_FEATURE_LIFETIMES, [1, 1, 0]), (0, [1, 0, 0])]:
-            nodes = await self.start_cluster(2, refuse_with(ErrorCode.BAD_CONTEXT))
-            nodes[1].config.features = features
-            client = await self.connect(nodes[0])
-            key = find_key(0)
-            for _ in range(2):
-                await self.expect_error(ServerError, client.mutate(key, Mutation.increment()))
-            await self.expect_error(ServerError, client.put(key, "v"))
-            self.assertEqual(self.take_receivers(), receivers)
 
     async def test_pinned_client_uses_only_its_node(self) -> None:
         nodes = await self.start_cluster(4)

@@ -2,7 +2,7 @@
 
 from struct import pack
 
-from coronet import AsyncClient, ErrorCode, InvalidSizeError, ServerError
+from coronet import AsyncClient, CoronetError, ErrorCode, InvalidSizeError, ServerError
 
 from .fake import Handler, NodeConfig, Received, follow_script, refuse_with
 from .support import ScriptedTest
@@ -10,7 +10,7 @@ from .support import ScriptedTest
 
 class ConditionalTest(ScriptedTest):
     async def connect_to_script(self, *handlers: Handler) -> AsyncClient:
-        node = await self.start_node(follow_script(*handlers), NodeConfig(features=6))
+        node = await self.start_node(follow_script(*handlers))
         return await self.connect(node)
 
     async def test_lost_write_is_repeated_with_its_token_and_condition(self) -> None:
@@ -26,11 +26,10 @@ class ConditionalTest(ScriptedTest):
         error = await self.expect_error(ServerError, client.delete_if("k", "present"))
         self.assertEqual((error.possibly_applied, len(self.log)), (True, 1))
 
-    async def test_node_of_an_earlier_release_gets_no_condition(self) -> None:
-        client = await self.connect(await self.start_node())
-        for request in client.put_if("k", "v", "absent"), client.get_linearizable("k"):
-            error = await self.expect_error(ServerError, request)
-            self.assertEqual((error.code, self.log), (ErrorCode.UNSUPPORTED, []))
+    async def test_node_without_conditions_is_refused(self) -> None:
+        node = await self.start_node(config=NodeConfig(features=2))
+        with self.assertRaisesRegex(CoronetError, "release 0.1.0: upgrade it"):
+            await self.connect(node)
 
     async def test_empty_or_misplaced_context_is_refused(self) -> None:
         client = await self.connect_to_script()

@@ -12,7 +12,7 @@ from coronet._core.requests import Keyspace
 from coronet._core.routing import Router, Target
 from coronet._core.settings import TOKEN_BYTES, ClientSettings, RequestSettings
 
-NODE_CLOCK = NodeClock(ClockReading(5_000_000, at=0), 0, has_lifetimes=True)
+NODE_CLOCK = NodeClock(ClockReading(5_000_000, at=0), 0)
 
 
 def create_write(options: RequestSettings) -> Call:
@@ -45,7 +45,7 @@ class CoreTest(TestCase):
 
     def test_clock_follows_the_latest_time_that_agrees_with_the_node(self) -> None:
         clock = ServerClock()
-        node = NodeClock(ClockReading(4_900_000, at=0), 0, has_lifetimes=True)
+        node = NodeClock(ClockReading(4_900_000, at=0), 0)
         clock.observe_reading(NODE_CLOCK.reading)
         self.assertEqual(clock.observe_reading(node.reading).estimate_time(1), 6_000_000)
         clock.observe_write(6_500_000 << 12, node, now=1)

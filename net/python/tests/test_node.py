@@ -128,7 +128,7 @@ class RequestTest(ScriptedTest):
         self.assertEqual((get.r, get.consistency, get.token), (2, 0x38, None))
         self.assertEqual((put.w, put.consistency), (255, 0x202))
         assert put.first_attempt_us
-        self.assertEqual(put.expiry_ms, put.first_attempt_us // 1000 + 60_000)
+        self.assertEqual(put.expiry_ms, 60_000)
         self.assertEqual((delete.token, self.log[2].context), (bytes(16), b"c"))
 
     async def test_tokens_are_unique_within_and_across_clients(self) -> None:

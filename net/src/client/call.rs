@@ -47,8 +47,6 @@ const MAX_RETRY_AGE: Duration = Duration::from_micros(RETRY_HORIZON_MICROS * 3 /
 pub(super) enum Target<'a> {
     /// A replica of the key, and the core that owns the key there.
     Key(&'a [u8]),
-    /// The same for a mutation.
-    MutatedKey(&'a [u8]),
     /// A replica of the partition, and the core that owns the partition there.
     Partition(PartitionId),
     /// A core of the node this client connected to first.
@@ -307,9 +305,6 @@ impl ClientInner {
             AttemptError { error, retry }
         })?;
         let is_linearizable = call.options.is_linearizable;
-        if is_linearizable && !link.has_conditions {
-            return Err(refuse_conditions());
-        }
         let stamper = Stamper {
             link: &link,
             servers: &self.cluster.clock,
@@ -329,7 +324,7 @@ impl ClientInner {
             };
             stamper.stamp_header(&mut header, &mut first_attempt);
             let is_given = is_write && matches!(call.options.token, TokenChoice::Given(_));
-            header.flags.set(RequestFlags::GIVEN_TOKEN, is_given && link.has_lifetimes);
+            header.flags.set(RequestFlags::GIVEN_TOKEN, is_given);
             header.flags.set(RequestFlags::LINEARIZABLE, is_linearizable);
             call.request.encode(&header, call.token.as_ref(), out);
         };
@@ -461,18 +456,6 @@ fn refuse_unsent() -> AttemptError {
         possibly_applied: false,
     };
     AttemptError { error, retry: RetryDecision::Busy(Duration::ZERO) }
-}
-
-/// A node of an earlier release would only report an unknown flag.
-#[cold]
-fn refuse_conditions() -> AttemptError {
-    let text = "conditional writes and linearizable reads need a newer release: upgrade all nodes";
-    let error = ClientError::Server {
-        code: ErrorCode::Unsupported,
-        text: text.to_owned(),
-        possibly_applied: false,
-    };
-    AttemptError { error, retry: RetryDecision::Never }
 }
 
 /// A node that executes such a request late would undo a later one.

@@ -126,13 +126,12 @@ impl ClusterView {
     /// not tried yet, then the other nodes, then suspects. An unreachable node counts as tried twice.
     ///
     /// All clients start with the same replica, so that one replica issues the dots of a key.
-    /// Mutations avoid replicas of an earlier release, whose stop would leave them in doubt.
     pub fn choose_node(&self, target: Target<'_>, tried: &[NodeId]) -> Arc<Node> {
         let Some(topology) = &self.topology else { return Arc::clone(&self.contact) };
         let subpartition = match target {
             Target::Core(_) => return Arc::clone(&self.contact),
             Target::AnyNode => None,
-            Target::Key(key) | Target::MutatedKey(key) => topology.locate_key(key),
+            Target::Key(key) => topology.locate_key(key),
             Target::Partition(partition) => Some(Subpartition::whole(partition)),
         };
         let replicas = match subpartition {
@@ -141,9 +140,7 @@ impl ClusterView {
         };
         let untried = replicas.iter().filter(|id| !tried.contains(id));
         let mut usable = untried.filter_map(|id| self.find_usable_node(*id));
-        let is_mutation = matches!(target, Target::MutatedKey(_));
-        let preferred = usable.clone().find(|node| !is_mutation || !node.runs_earlier_release());
-        if let Some(node) = preferred.or_else(|| usable.next()) {
+        if let Some(node) = usable.next() {
             return Arc::clone(node);
         }
         let rank = |id: &NodeId| {

@@ -59,7 +59,7 @@ impl Client {
         self.inner.check_key(key)?;
         self.inner.check_value(value)?;
         let request = Request::Mutate(PutBody { key, context: options.context_bytes(), value });
-        let replies = self.inner.call(Target::MutatedKey(key), &request, options).await?;
+        let replies = self.inner.call(Target::Key(key), &request, options).await?;
         let reply = MutateReply::decode(&replies.last.body)?;
         let info = ReplyInfo::new(replies.node, &replies.last.header);
         Ok(MutateResponse { result: reply.result, hlc: reply.hlc, info })

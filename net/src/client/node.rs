@@ -119,12 +119,6 @@ impl Node {
         self.has_lost_connection.load(Ordering::Relaxed)
     }
 
-    /// Only an open connection can tell, because the node may have been upgraded.
-    pub fn runs_earlier_release(&self) -> bool {
-        let link = lock(&self.links).values().find_map(|slot| slot.current_link());
-        link.is_some_and(|link| !link.has_lifetimes)
-    }
-
     pub fn is_connected(&self) -> bool {
         lock(&self.links).values().any(|slot| slot.current_link().is_some())
     }
@@ -141,12 +135,12 @@ impl Node {
         match (target, map) {
             (Target::Core(core), _) => (PartitionId::NONE, core),
             (Target::AnyNode, _) => (PartitionId::NONE, CoreId(0)),
-            (Target::Key(key) | Target::MutatedKey(key), Some(map)) => {
+            (Target::Key(key), Some(map)) => {
                 let partition = map.partition_of_hash(key_hash(key));
                 (partition, map.core_of(partition))
             }
             (Target::Partition(partition), Some(map)) => (partition, map.core_of(partition)),
-            (Target::Key(_) | Target::MutatedKey(_), None) => (PartitionId::NONE, CoreId::ANY),
+            (Target::Key(_), None) => (PartitionId::NONE, CoreId::ANY),
             (Target::Partition(partition), None) => (partition, CoreId::ANY),
         }
     }

@@ -32,8 +32,6 @@ impl Stamper<'_> {
         let max_age = match self.op {
             Op::Watch => WATCH_MAX_READING_AGE,
             op if !op.is_write() => return Ok(()),
-            // The node would accept an expiry that a step of its clock has put into the past.
-            _ if self.ttl.is_some() && !self.link.has_lifetimes => Duration::ZERO,
             _ => Duration::MAX,
         };
         let began = Instant::now();
@@ -83,9 +81,8 @@ impl Stamper<'_> {
         });
         if let Some(ttl) = self.ttl {
             let millis = u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-            let start = if self.link.has_lifetimes { 0 } else { time / 1000 };
-            header.expiry = Some(Expiry(start.saturating_add(millis)));
-            header.flags.set(RequestFlags::LIFETIME, self.link.has_lifetimes);
+            header.expiry = Some(Expiry(millis));
+            header.flags.set(RequestFlags::LIFETIME, true);
         }
     }
 

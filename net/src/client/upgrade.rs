@@ -12,9 +12,9 @@ use crate::report::{
 
 #[derive(Deserialize)]
 struct StatusDocument {
-    versions: Option<VersionStatus>,
-    clocks: Option<ClockStatus>,
-    voters: Option<VoterStatus>,
+    versions: VersionStatus,
+    clocks: ClockStatus,
+    voters: VoterStatus,
     storage: Option<Vec<KeyspaceStorage>>,
     machine: Option<MachineStatus>,
     concerns: Option<Vec<Concern>>,
@@ -22,14 +22,14 @@ struct StatusDocument {
 
 impl Client {
     /// Reads the version of the cluster and the releases of its nodes, as the node that this client
-    /// connected to first knows them. `None` if that node runs release 0.1.0.
-    pub async fn versions(&self) -> Result<Option<VersionStatus>, ClientError> {
+    /// connected to first knows them.
+    pub async fn versions(&self) -> Result<VersionStatus, ClientError> {
         Ok(self.fetch_status_document().await?.versions)
     }
 
     /// Reads how far the clocks of the nodes are from the cluster time, as the node that this client
-    /// connected to first measures it. `None` if that node runs release 0.1.0.
-    pub async fn clocks(&self) -> Result<Option<ClockStatus>, ClientError> {
+    /// connected to first measures it.
+    pub async fn clocks(&self) -> Result<ClockStatus, ClientError> {
         Ok(self.fetch_status_document().await?.clocks)
     }
 
@@ -62,8 +62,8 @@ impl Client {
     }
 
     /// Reads who votes on changes of the cluster and what is pending, as the node that this client
-    /// connected to first knows it. `None` if that node runs release 0.1.0.
-    pub async fn voters(&self) -> Result<Option<VoterStatus>, ClientError> {
+    /// connected to first knows it.
+    pub async fn voters(&self) -> Result<VoterStatus, ClientError> {
         Ok(self.fetch_status_document().await?.voters)
     }
 

@@ -103,7 +103,7 @@ pub struct HelloReply {
     pub epoch: Epoch,
     pub node_id: NodeId,
     pub incarnation: Incarnation,
-    /// Feature bits of the node: [`HelloReply::LIFETIMES`], [`HelloReply::CONDITIONS`].
+    /// Feature bits of the node: [`HelloReply::FEATURES`].
     pub features: u64,
     pub limits: Limits,
     /// Most requests the client may have in flight on the connection.
@@ -115,10 +115,8 @@ pub struct HelloReply {
 }
 
 impl HelloReply {
-    /// The node understands [`RequestFlags::LIFETIME`](crate::RequestFlags::LIFETIME).
-    pub const LIFETIMES: u64 = 2;
-    /// The node understands the request flag `LINEARIZABLE`.
-    pub const CONDITIONS: u64 = 4;
+    /// The node understands the request flags `LIFETIME` (2) and `LINEARIZABLE` (4).
+    pub const FEATURES: u64 = 6;
 
     pub fn write(&self, body: &mut Vec<u8>) {
         body.extend_from_slice(&[self.version, 0]);

@@ -87,8 +87,7 @@ flag_set! {
         IF_UNCHANGED = 5,
         /// Send an explanation ahead of the last frame of the reply.
         EXPLAIN = 6,
-        /// The expiry counts from now instead of from the Unix epoch. Only for nodes that announce
-        /// [`HelloReply::LIFETIMES`](crate::codec::HelloReply::LIFETIMES).
+        /// The expiry counts from now instead of from the Unix epoch.
         LIFETIME = 7,
         /// The application has chosen the token, and may repeat the write without the time of its
         /// first attempt. Only for nodes that understand `LIFETIME`.
@@ -98,8 +97,7 @@ flag_set! {
         TOUCH = 9,
         /// A GET is linearizable. A PUT has an encoded
         /// [`ConditionalWrite`](coronet_ring::consensus::ConditionalWrite) as its value, and gets a
-        /// [`ConditionalReply`](crate::codec::ConditionalReply). Only for nodes that announce
-        /// [`HelloReply::CONDITIONS`](crate::codec::HelloReply::CONDITIONS).
+        /// [`ConditionalReply`](crate::codec::ConditionalReply).
         LINEARIZABLE = 10,
         /// A GET decides how its client writes, so it must find what that write will overlap. Only
         /// for nodes that understand `LINEARIZABLE`.

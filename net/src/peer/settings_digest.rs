@@ -1,4 +1,4 @@
-//! What follows the fields of a handshake. Release 4d45d51d omits and skips it.
+//! What follows the fields of a handshake between primary control cores.
 
 use coronet_ring::bytes::Reader;
 use coronet_ring::gossip::runs::Runs;

@@ -1,15 +1,11 @@
 //! Retries of conditional writes, and nodes that lack them.
 
 use coronet_net::client::Condition;
-use coronet_net::codec::HelloReply;
 
 use super::*;
 
 /// Returns the error of a conditional write and its attempts, which get `codes` in turn.
-async fn fail_write(
-    features: u64,
-    codes: &'static [ErrorCode],
-) -> (ClientError, Vec<ReceivedRequest>) {
+async fn fail_write(codes: &'static [ErrorCode]) -> (ClientError, Vec<ReceivedRequest>) {
     let (sender, attempts) = std::sync::mpsc::channel();
     let serve = move |mut conn: FakeConn| {
         let sender = sender.clone();
@@ -21,7 +17,7 @@ async fn fail_write(
             }
         }
     };
-    let node = FakeNode::start(NodeConfig { features, ..NodeConfig::default() }, serve).await;
+    let node = FakeNode::start(NodeConfig::default(), serve).await;
     let client = Client::connect(&node.address).await.unwrap();
     let error = client.put_if(b"k", b"v", Condition::Absent).await.unwrap_err();
     (error, attempts.try_iter().collect())
@@ -29,8 +25,7 @@ async fn fail_write(
 
 #[tokio::test]
 async fn write_in_doubt_is_repeated_with_its_token_and_condition() {
-    let (error, attempts) =
-        fail_write(HelloReply::CONDITIONS, &[ErrorCode::InDoubt, ErrorCode::DiskFull]).await;
+    let (error, attempts) = fail_write(&[ErrorCode::InDoubt, ErrorCode::DiskFull]).await;
     assert!(error.possibly_applied());
     let [first, second] = &attempts[..] else { panic!("{attempts:?}") };
     assert!(first.token.is_some() && second.is_retry());
@@ -40,12 +35,14 @@ async fn write_in_doubt_is_repeated_with_its_token_and_condition() {
 
 #[tokio::test]
 async fn write_that_is_too_old_never_begins_anew() {
-    let (error, attempts) = fail_write(HelloReply::CONDITIONS, &[ErrorCode::TooOld; 2]).await;
+    let (error, attempts) = fail_write(&[ErrorCode::TooOld; 2]).await;
     assert_eq!((error.possibly_applied(), attempts.len()), (true, 1));
 }
 
 #[tokio::test]
-async fn node_of_an_earlier_release_gets_no_condition() {
-    let (error, attempts) = fail_write(0, &[ErrorCode::InvalidArgument]).await;
-    assert_eq!((error.code(), attempts.len()), (Some(ErrorCode::Unsupported), 0));
+async fn node_without_conditions_is_refused() {
+    let node =
+        FakeNode::start(NodeConfig { features: 2, ..NodeConfig::default() }, |_| async {}).await;
+    let error = Client::connect(&node.address).await.unwrap_err().to_string();
+    assert!(error.contains("release 0.1.0: upgrade it"), "{error}");
 }

@@ -27,24 +27,10 @@ fn hour_of(header: RequestHeader) -> u64 {
 #[tokio::test]
 async fn lifetime_is_sent_as_a_duration_and_rounded_up() {
     let cluster = Cluster::start(1, |_, _| Action::Serve).await;
-    cluster.nodes[0].set_config(NodeConfig { features: 2, ..cluster.nodes[0].config() });
     let options = RequestOptions::new().ttl(Duration::from_micros(4500));
     cluster.connect(0).await.put_with(b"k", b"v", &options).await.unwrap();
     assert_eq!(last_header(&cluster).expiry, Some(Expiry(5)));
     assert!(last_header(&cluster).flags.contains(RequestFlags::LIFETIME));
-}
-
-#[tokio::test]
-async fn expiry_for_an_older_node_follows_each_step_of_its_clock() {
-    let cluster = Cluster::start(1, |_, _| Action::Serve).await;
-    let client = cluster.connect(0).await;
-    let options = RequestOptions::new().ttl(Duration::from_micros(HOUR_MICROS));
-    for hour in [5, 9, 2] {
-        set_hour(&cluster, 0, hour);
-        client.put_with(b"k", b"v", &options).await.unwrap();
-        assert_eq!(last_header(&cluster).expiry.unwrap().0 * 1000 / HOUR_MICROS, hour + 1);
-        assert!(!last_header(&cluster).flags.contains(RequestFlags::LIFETIME));
-    }
 }
 
 #[tokio::test]

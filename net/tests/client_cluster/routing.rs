@@ -1,12 +1,9 @@
 //! Which node receives a request.
 
 use coronet_net::client::ClientError;
-use coronet_net::codec::HelloReply;
-use coronet_net::{ErrorCode, Mutation};
 use coronet_ring::{Epoch, NodeId};
 
-use super::cluster::{Action, Cluster, find_key_on, find_replicas};
-use crate::fake::NodeConfig;
+use super::cluster::{Action, Cluster, find_replicas};
 
 #[tokio::test]
 async fn request_goes_to_the_first_replica_of_its_key() {
@@ -62,22 +59,5 @@ async fn multi_get_sends_each_key_to_its_first_replica() {
     assert!(matches!(results[600], Err(ClientError::InvalidSize { .. })));
     for (at, request) in cluster.log.lock().unwrap().iter() {
         assert_eq!(*at, find_replicas(request.key(), 3)[0]);
-    }
-}
-
-#[tokio::test]
-async fn only_mutations_avoid_a_replica_of_an_earlier_release() {
-    for (features, receivers) in [(HelloReply::LIFETIMES, [1, 1, 0]), (0, [1, 0, 0])] {
-        let cluster = Cluster::start(2, |_, _| Action::Refuse(ErrorCode::BadContext)).await;
-        for (node, features) in cluster.nodes.iter().zip([0, features]) {
-            node.set_config(NodeConfig { features, ..node.config() });
-        }
-        let client = cluster.connect(0).await;
-        let key = find_key_on(&[0, 1], 2);
-        for _ in 0..2 {
-            client.mutate(&key, &Mutation::increment(1)).await.unwrap_err();
-        }
-        client.put(&key, b"v").await.unwrap_err();
-        assert_eq!(cluster.list_receivers(), receivers);
     }
 }

@@ -89,7 +89,7 @@ impl Default for NodeConfig {
             node_id: NodeId(42),
             epoch: Epoch(1),
             wall_micros: 1_000_000,
-            features: 0,
+            features: HelloReply::FEATURES,
             topology: None,
         }
     }

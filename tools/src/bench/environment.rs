@@ -69,7 +69,7 @@ impl Environment {
     }
 
     async fn describe_nodes(&mut self, client: &Client, keyspace: &str) {
-        for node in client.versions().await.ok().flatten().unwrap_or_default().nodes {
+        for node in client.versions().await.unwrap_or_default().nodes {
             *self.node_versions.entry(node.release).or_default() += 1;
         }
         for setting in client.settings().await.unwrap_or_default() {

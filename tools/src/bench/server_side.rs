@@ -55,7 +55,7 @@ impl Counters {
         })
     }
 
-    /// `None` for other servers, and for nodes of a release before 0.2.0.
+    /// `None` for other servers.
     pub(crate) fn read_usage(&self) -> Option<Usage> {
         Usage::from_counters(Usage::GROUP, |name| self.0.get(name).copied())
     }
@@ -193,17 +193,7 @@ impl Storage {
         let latency = ["get", "put", "delete", "multi_get", "list"].into_iter().filter_map(|op| {
             Some((op.to_owned(), delta.compute_latency(&format!("latency.{op}"))?))
         });
-        // The nodes of earlier releases have only the engine's divisors.
-        let of_engine = Usage {
-            client_bytes: user_bytes,
-            gets: engine("gets"),
-            table_probes: probes,
-            table_bytes: end("table_bytes"),
-            live_bytes: end("last_level_bytes"),
-            ..Usage::default()
-        };
-        let start = before.read_usage().unwrap_or_default();
-        let usage = after.read_usage().map_or(of_engine, |end| end.since(&start));
+        let usage = after.read_usage()?.since(&before.read_usage().unwrap_or_default());
         Some(Storage {
             user_bytes,
             wal_bytes,

@@ -96,8 +96,8 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
     };
     let regions = RegionStatus::fetch(client).await;
     let releases = Releases::fetch(client).await;
-    let clocks = client.clocks().await.ok().flatten();
-    let voters = client.voters().await.ok().flatten();
+    let clocks = client.clocks().await.ok();
+    let voters = client.voters().await.ok();
     let reports = fetch_reports(client, &topology).await;
     if reports.iter().any(|report| report.is_denied) {
         eprintln!("warning: without the right monitor, only readiness is checked");

@@ -32,7 +32,7 @@ impl Concerns {
         }
         let nodes = topology.nodes.iter().zip(reports);
         let own = nodes
-            .flat_map(|(node, report)| report.concerns().iter().map(move |it| (node, it.clone())));
+            .flat_map(|(node, report)| report.concerns.iter().map(move |it| (node, it.clone())));
         for (node, concern) in own.chain(compare_users(topology, reports)) {
             concerns.0.push(LocatedConcern {
                 node: Some(node.id.to_string()),

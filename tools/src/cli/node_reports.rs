@@ -18,10 +18,10 @@ use crate::common::exit::{CliError, Exit};
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_REPORTS: usize = 32;
 
-/// Members of a node's status; `None` if its release lacks them.
+/// Members of a node's status.
 #[derive(Default, Deserialize)]
 pub(super) struct NodeReport {
-    concerns: Option<Vec<Concern>>,
+    pub concerns: Vec<Concern>,
     rebuilding: Option<BTreeSet<u16>>,
     pub users: Option<UsersStatus>,
     /// The user lacks the right `monitor`, so only readiness is known.
@@ -31,7 +31,7 @@ pub(super) struct NodeReport {
 
 impl NodeReport {
     fn from_concern(kind: &str, text: &str) -> Self {
-        NodeReport { concerns: Some(vec![Concern::new(kind, text)]), ..NodeReport::default() }
+        NodeReport { concerns: vec![Concern::new(kind, text)], ..NodeReport::default() }
     }
 
     fn from_readiness(readiness: &str) -> Self {
@@ -41,17 +41,13 @@ impl NodeReport {
         }
     }
 
-    pub(super) fn concerns(&self) -> &[Concern] {
-        self.concerns.as_deref().unwrap_or_default()
-    }
-
     /// A rebuild of unknown extent counts for all partitions.
     pub(super) fn is_rebuilding(&self, partition: PartitionId) -> bool {
         let is_rebuild =
             |it: &Concern| it.kind == "rebuilding" || it.text.starts_with("rebuilding");
         match &self.rebuilding {
             Some(partitions) => partitions.contains(&partition.0),
-            None => self.concerns().iter().any(is_rebuild),
+            None => self.concerns.iter().any(is_rebuild),
         }
     }
 }
@@ -88,17 +84,7 @@ async fn fetch_report(contact: &Client, node: &TopologyNode) -> Result<NodeRepor
         return Err(CliError::new(Exit::Unavailable, text));
     }
     match client.fetch_status_as::<NodeReport>().await {
-        Ok(report) if report.concerns.is_some() => Ok(report),
-        // Release 0.1.0 reports only its rebuilds and its readiness.
-        Ok(_) => {
-            let status = client.node_status().await?;
-            if status.repair.incomplete_partitions > 0 {
-                let text = "partitions are not rebuilt yet; stop no other node";
-                return Ok(NodeReport::from_concern("rebuilding", text));
-            }
-            Ok(NodeReport::from_readiness(&status.readiness))
-        }
-        // Scripts of earlier releases run the command as any user.
+        Ok(report) => Ok(report),
         Err(error) if error.code() == Some(ErrorCode::Denied) => {
             let report = NodeReport::from_readiness(&client.readiness().await?);
             Ok(NodeReport { is_denied: true, ..report })

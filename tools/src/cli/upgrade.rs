@@ -19,10 +19,7 @@ pub struct UpgradeArgs {
 }
 
 pub(super) async fn raise_version(client: &Client, args: &UpgradeArgs) -> Result<Exit, CliError> {
-    let Some(versions) = client.versions().await? else {
-        let text = "this node runs release 0.1.0: upgrade it, and see `coronet status`";
-        return Err(CliError::new(Exit::Unavailable, text));
-    };
+    let versions = client.versions().await?;
     let current = versions.cluster_version;
     let newest = find_highest(&versions, |node| node.supported_version);
     if newest <= current {
@@ -69,7 +66,7 @@ pub(super) struct Releases(Option<VersionStatus>);
 
 impl Releases {
     pub(super) async fn fetch(client: &Client) -> Releases {
-        Releases(client.versions().await.ok().flatten())
+        Releases(client.versions().await.ok())
     }
 
     pub(super) fn cluster_version(&self) -> Option<u8> {

@@ -171,13 +171,11 @@ class Call:
             header.first_attempt_us = micros
             self._first_attempt = ClockReading(micros, now)
         header.is_retry = self._is_in_doubt
-        is_generated = isinstance(self.operation.options.token, str)
-        header.is_given_token = node_clock.has_lifetimes and not is_generated
+        header.is_given_token = not isinstance(self.operation.options.token, str)
         ttl = self.operation.options.ttl
         if ttl is not None:
-            header.is_lifetime = node_clock.has_lifetimes
-            start = 0 if header.is_lifetime else micros // 1000
-            header.expiry_ms = ceil(min(start + ttl * 1000, _MAX_EXPIRY_MILLIS))
+            header.is_lifetime = True
+            header.expiry_ms = ceil(min(ttl * 1000, _MAX_EXPIRY_MILLIS))
 
     def observe_reply(self, reply: Reply, node_clock: NodeClock, now: float) -> None:
         """Raises the error of the reply, if it has one."""

@@ -33,10 +33,8 @@ class ClockReading(NamedTuple):
 class NodeClock:
     """The clock of a node according to its latest reply to HELLO on one connection."""
 
-    def __init__(self, reading: ClockReading, own_wall_time: float, *, has_lifetimes: bool) -> None:
+    def __init__(self, reading: ClockReading, own_wall_time: float) -> None:
         self.reading = reading
-        # Whether the node turns a lifetime into an expiry itself.
-        self.has_lifetimes = has_lifetimes
         self._own_offset = own_wall_time - reading.at
         self._valid_until = inf
 

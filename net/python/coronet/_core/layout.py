@@ -12,8 +12,8 @@ from .replies import check_status
 from .requests import Limits
 
 _TABLE_MAGIC_AND_VERSION = b"CRPT\x01"
-_FEATURE_LIFETIMES = 2
-_FEATURE_CONDITIONS = 4
+# Lifetimes and conditions.
+_REQUIRED_FEATURES = 6
 _NO_NODE = 0xFFFF
 _MAX_PARTITIONS = 1 << 15
 _MAX_SPLITS = 8
@@ -34,16 +34,9 @@ class Layout:
     ports: list[int]
     clock_us: int
 
-    def has_lifetimes(self) -> bool:
-        return bool(self.features & _FEATURE_LIFETIMES)
-
-    def require_conditions(self) -> None:
-        """A node of an earlier release would only report an unknown flag."""
-        if not self.features & _FEATURE_CONDITIONS:
-            raise create_server_error(
-                ErrorCode.UNSUPPORTED,
-                "conditional writes and linearizable reads need a newer release: upgrade all nodes",
-            )
+    def require_features(self) -> None:
+        if self.features & _REQUIRED_FEATURES != _REQUIRED_FEATURES:
+            raise ProtocolError("the node runs release 0.1.0: upgrade it")
 
     def choose_port(self, core: int, dialed: int) -> int:
         """Returns `dialed` if all cores share a port, so that port forwarding works."""

@@ -96,13 +96,7 @@ class Router:
         untried = (node for node in self._is_alive if node not in tried)
         return target.core is None and any(self._is_reachable(node, now) for node in untried)
 
-    def choose_node(
-        self,
-        target: Target,
-        tried: Sequence[str],
-        now: float,
-        is_avoided: Callable[[str], bool] | None = None,
-    ) -> str | None:
+    def choose_node(self, target: Target, tried: Sequence[str], now: float) -> str | None:
         """Prefers untried replicas in their order, then other nodes; `None` means the contact.
 
         An unreachable node counts as tried twice. All clients start with the same replica, so that
@@ -113,7 +107,7 @@ class Router:
         lists = self.topology.preference_lists
         index = (target.partition << 8 | target.leaf) >> (8 - self.topology.splits)
         replicas = lists[index] if index < len(lists) else ()
-        for node in sorted(replicas, key=is_avoided) if is_avoided else replicas:
+        for node in replicas:
             if node not in tried and self.is_usable(node, now):
                 return node
 

@@ -53,14 +53,9 @@ class Cluster:
     def locate_key(self, key: bytes) -> Target:
         return locate_key(key, self.layout.partitions)
 
-    def choose_node(self, target: Target, tried: list[str], *, is_mutation: bool = False) -> Node:
-        """Mutations avoid replicas of an earlier release, whose stop would leave them in doubt."""
-        is_avoided = self._runs_earlier_release if is_mutation else None
-        node_id = self.router.choose_node(target, tried, monotonic(), is_avoided)
+    def choose_node(self, target: Target, tried: list[str]) -> Node:
+        node_id = self.router.choose_node(target, tried, monotonic())
         return self._contact if node_id is None else self._members[node_id]
-
-    def _runs_earlier_release(self, node_id: str) -> bool:
-        return node_id in self._members and self._members[node_id].runs_earlier_release()
 
     def refresh_if_stale(self, source: Node | None, *, is_outdated: bool) -> None:
         """Refreshes in the background. Outdated: a node failed, or a reply had a newer epoch."""

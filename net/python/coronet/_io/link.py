@@ -76,16 +76,15 @@ class Link(asyncio.Protocol):
                 text = f"TLS: {describe_tls_failure(cause)}"
                 raise create_server_error(ErrorCode.UNAUTHENTICATED, text) from cause
             raise
+        self.layout.require_features()
         self._set_clock(self.layout)
         self._reader.max_reply = self.layout.limits.max_reply
         self._permits = asyncio.Semaphore(
             max(1, min(settings.max_in_flight, self.layout.in_flight))
         )
 
-    def needs_clock(self, *, has_ttl: bool) -> bool:
-        known = self.clock
-        # An older node would accept an expiry that a step of its clock has put into the past.
-        return (has_ttl and not known.has_lifetimes) or known.is_outdated(monotonic(), time.time())
+    def needs_clock(self) -> bool:
+        return self.clock.is_outdated(monotonic(), time.time())
 
     async def refresh_clock(self, settings: ClientSettings) -> None:
         """Repeats HELLO. Concurrent writes share one reading."""
@@ -97,7 +96,7 @@ class Link(asyncio.Protocol):
 
     def _set_clock(self, hello: Layout) -> None:
         reading = ClockReading(hello.clock_us, monotonic())
-        self.clock = NodeClock(reading, time.time(), has_lifetimes=hello.has_lifetimes())
+        self.clock = NodeClock(reading, time.time())
 
     def _is_loopback(self) -> bool:
         peer = self._transport.get_extra_info("peername")

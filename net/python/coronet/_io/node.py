@@ -32,10 +32,6 @@ class Node:
     def is_connected(self) -> bool:
         return any(link.is_open for link in self._links.values())
 
-    def runs_earlier_release(self) -> bool:
-        """Only an open connection can tell, because the node may have been upgraded."""
-        return self.layout is not None and not self.layout.has_lifetimes() and self.is_connected()
-
     async def ensure_link(self, core: int) -> Link:
         """Concurrent requests open only one connection."""
         async with self._opening[core]:

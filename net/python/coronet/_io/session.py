@@ -72,7 +72,6 @@ class Session:
         router = cluster.router
         max_wait = self._settings.attempt_timeout
         can_fail_over = operation.target.core is None
-        is_mutation = operation.request.op == Op.MUTATE
 
         def has_alternative() -> bool:
             return router.has_alternative(operation.target, tried, monotonic())
@@ -83,7 +82,7 @@ class Session:
                 max_wait / 8, call.deadline, lambda: not router.is_of_minority()
             )
         while True:
-            node = cluster.choose_node(operation.target, tried, is_mutation=is_mutation)
+            node = cluster.choose_node(operation.target, tried)
             tried.append(node.id)
             deadline = call.begin_attempt(has_alternative(), monotonic())
             try:
@@ -117,7 +116,7 @@ async def _take_turn(call: Call, link: Link, deadline: float, settings: ClientSe
 
     Stays in line while the node replies: a crowd that began anew would block the event loop.
     """
-    needs_clock = call.is_write and link.needs_clock(has_ttl=call.operation.options.ttl is not None)
+    needs_clock = call.is_write and link.needs_clock()
     if link.has_room() and not needs_clock:
         await link.take_turn()
         return call.extend_attempt(0, monotonic())
@@ -161,8 +160,6 @@ async def _run_attempt(
     try:
         async with asyncio.timeout(deadline - monotonic()):
             link = await node.ensure_link(core)
-        if call.operation.request.is_linearizable:
-            link.layout.require_conditions()
         deadline = await _take_turn(call, link, deadline, settings)
         reply = await link.send_frame(
             lambda number: call.encode_attempt(number, cluster.epoch, link.clock, monotonic()),

@@ -79,7 +79,15 @@ fn detect_other_protocol(input: &[u8]) -> Option<String> {
 
 fn decode_hello_reply(frame: &ReplyFrame<'_>) -> Result<HelloReply, ClientError> {
     match frame.header.status {
-        Status::Ok if frame.header.op == Op::Hello.to_u8() => Ok(HelloReply::decode(frame.body)?),
+        Status::Ok if frame.header.op == Op::Hello.to_u8() => {
+            let reply = HelloReply::decode(frame.body)?;
+            if reply.features & HelloReply::FEATURES != HelloReply::FEATURES {
+                return Err(ClientError::Protocol(
+                    "the node runs release 0.1.0: upgrade it".to_owned(),
+                ));
+            }
+            Ok(reply)
+        }
         Status::Error(code) => {
             let text = ErrorReply::decode(frame.body).unwrap_or_default().text.to_owned();
             Err(ClientError::Server { code, text, possibly_applied: false })

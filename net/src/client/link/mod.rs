@@ -126,9 +126,6 @@ pub(super) struct Link {
     pub clock: Mutex<NodeClock>,
     /// Held while the node's clock is being read again.
     pub reading_clock: tokio::sync::Mutex<()>,
-    /// Whether the node turns a lifetime into an expiry itself.
-    pub has_lifetimes: bool,
-    pub has_conditions: bool,
 }
 
 impl Link {
@@ -154,8 +151,6 @@ impl Link {
             task,
             clock: Mutex::new(NodeClock::new(reply.wall_micros)),
             reading_clock: tokio::sync::Mutex::default(),
-            has_lifetimes: reply.features & HelloReply::LIFETIMES != 0,
-            has_conditions: reply.features & HelloReply::CONDITIONS != 0,
         };
         Ok((link, reply))
     }

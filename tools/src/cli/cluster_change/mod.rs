@@ -145,7 +145,7 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
             let text = "no change can be canceled: none is under way, or its data has moved \
                         already; see `coronet cluster status`";
             let view = view.await?;
-            let pending = view.voters.and_then(|voters| voters.pending_epoch).map(Epoch);
+            let pending = view.voters.pending_epoch.map(Epoch);
             let epoch = view.topology.target().map(PlacementTable::epoch).or(pending);
             let epoch = epoch.ok_or_else(|| CliError::new(Exit::Usage, text))?;
             send_change(client, &Command::Cancel { epoch }).await?;

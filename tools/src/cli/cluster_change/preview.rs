@@ -54,7 +54,7 @@ impl PlannedVoters {
     fn new(view: &ClusterView, target: &PlacementTable) -> PlannedVoters {
         let mut candidates: Vec<_> = target.nodes().iter().collect();
         candidates.sort_by_cached_key(|node| {
-            let mut present = view.voters.iter().flat_map(|voters| &voters.nodes);
+            let mut present = view.voters.nodes.iter();
             let voter = present.find(|voter| voter.node == node.id.to_string());
             (voter.is_none(), voter.is_none_or(|voter| voter.state != "leader"))
         });

@@ -114,7 +114,7 @@ impl Progress {
             }),
             seconds_left: estimates.max().filter(|seconds| *seconds > 0),
             nodes,
-            voters: view.voters.clone().unwrap_or_default(),
+            voters: view.voters.clone(),
         }
     }
 

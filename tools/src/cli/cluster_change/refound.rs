@@ -22,9 +22,7 @@ pub(super) async fn refound_log(
     view: &ClusterView,
     args: &RefoundArgs,
 ) -> Result<(), CliError> {
-    let old_release =
-        || CliError::usage("this node runs release 0.1.0: upgrade the remaining nodes first");
-    let voters = view.voters.as_ref().ok_or_else(old_release)?;
+    let voters = &view.voters;
     print(voters.format_voters().as_bytes())?;
     if voters.standstill.is_none() {
         return print(b"nothing to do: the voters can decide on changes\n");

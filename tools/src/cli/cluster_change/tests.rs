@@ -31,7 +31,7 @@ fn build_view() -> ClusterView {
         reachable: (1..=3).map(NodeId).collect(),
         replicas: [(KeyspaceId::DEFAULT, 3)].into(),
         definitions: Vec::new(),
-        voters: None,
+        voters: Default::default(),
     }
 }
 

@@ -28,8 +28,7 @@ pub(super) struct ClusterView {
     pub replicas: BTreeMap<KeyspaceId, u8>,
     /// The keyspaces that are not dropped.
     pub definitions: Vec<KeyspaceDefinition>,
-    /// `None` if the node runs release 0.1.0.
-    pub voters: Option<VoterStatus>,
+    pub voters: VoterStatus,
 }
 
 impl ClusterView {

@@ -180,7 +180,7 @@ impl IdentityGuard {
         self.digest.runs.previous = 0;
     }
 
-    /// `digest` is that of the peer; release 4d45d51d sends none.
+    /// `digest` is that of the peer; further control cores send none.
     pub(super) fn check_peer(
         &mut self,
         me: &PeerHandshake,
@@ -288,7 +288,7 @@ impl IdentityGuard {
     }
 }
 
-/// Release 4d45d51d sends the epoch of its start; a converted cluster has no origin.
+/// A converted cluster has no origin.
 fn has_topology(handshake: &PeerHandshake) -> bool {
     handshake.origin != 0 || handshake.epoch >= FIRST_EPOCH
 }

@@ -1,4 +1,4 @@
-//! The body of a frame that refuses a handshake. Release 4d45d51d has only its first byte.
+//! The body of a frame that refuses a handshake.
 
 use coronet_net::peer::HandshakeError;
 use coronet_ring::NodeId;
@@ -19,7 +19,7 @@ pub(super) enum Refusal {
     #[error("it runs on an old copy of its data directory, and links once it has begun a rebuild")]
     OldCopy,
     #[error("it was removed from the cluster, and is refused: stop it")]
-    Removed(Option<Remover>),
+    Removed(Remover),
 }
 
 impl Refusal {
@@ -30,10 +30,8 @@ impl Refusal {
             Refusal::OldCopy => into.extend_from_slice(&OLD_COPY),
             Refusal::Removed(remover) => {
                 into.push(HandshakeError::Removed as u8);
-                if let Some(remover) = remover {
-                    into.extend_from_slice(&remover.node.0.to_le_bytes());
-                    into.extend_from_slice(&remover.founding.to_le_bytes());
-                }
+                into.extend_from_slice(&remover.node.0.to_le_bytes());
+                into.extend_from_slice(&remover.founding.to_le_bytes());
             }
         }
     }
@@ -47,7 +45,9 @@ impl Refusal {
         }
         let mut reader = Reader::new(body);
         match reader.u8().and_then(HandshakeError::from_u8) {
-            Some(HandshakeError::Removed) => Refusal::Removed(read_remover(&mut reader)),
+            Some(HandshakeError::Removed) => {
+                read_remover(&mut reader).map_or(HandshakeError::Malformed.into(), Refusal::Removed)
+            }
             error => error.unwrap_or(HandshakeError::Malformed).into(),
         }
     }
@@ -67,7 +67,7 @@ mod tests {
         for (name, refusal) in [
             ("replaced", Refusal::Replaced),
             ("old_copy", Refusal::OldCopy),
-            ("removed", Refusal::Removed(Some(Remover { node: NodeId(1), founding: 2 }))),
+            ("removed", Refusal::Removed(Remover { node: NodeId(1), founding: 2 })),
         ] {
             let mut bytes = Vec::new();
             refusal.write(&mut bytes);

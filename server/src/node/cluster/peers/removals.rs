@@ -18,8 +18,8 @@ pub(super) struct Removals {
     removed: BTreeSet<NodeId>,
     /// Lost in a change that can no longer be canceled.
     given_up: BTreeSet<NodeId>,
-    /// Those that have refused this node since its start; `None` stands for release 4d45d51d.
-    removers: BTreeSet<Option<Remover>>,
+    /// Those that have refused this node since its start.
+    removers: BTreeSet<Remover>,
 }
 
 impl Removals {
@@ -40,13 +40,13 @@ impl Removals {
     }
 
     /// Returns whether the refusal counts.
-    pub(super) fn record_refusal(&mut self, remover: Option<Remover>) -> bool {
+    pub(super) fn record_refusal(&mut self, remover: Remover) -> bool {
         self.removers.insert(remover);
-        !remover.is_some_and(|it| self.is_overruled(it))
+        !self.is_overruled(remover)
     }
 
     pub(super) fn is_self_removed(&self) -> bool {
-        self.removers.iter().any(|remover| !remover.is_some_and(|it| self.is_overruled(it)))
+        self.removers.iter().any(|remover| !self.is_overruled(*remover))
     }
 
     /// Of two nodes that have removed each other, the one with the later log has wrongly taken the

@@ -309,7 +309,7 @@ impl<E: NodeEnv> Intake<E> {
             epoch: reply.epoch,
             node_id: self.context.config().node_id,
             incarnation: self.context.config().incarnation,
-            features: HelloReply::LIFETIMES | HelloReply::CONDITIONS,
+            features: HelloReply::FEATURES,
             limits: Limits { max_reply: self.max_reply_bytes(), ..*self.context.wire_limits() },
             in_flight: u32::try_from(self.context.limits().max_in_flight).unwrap_or(u32::MAX),
             ports: vec![self.context.config().port; usize::from(self.context.config().cores)],

@@ -205,7 +205,7 @@ impl PeerLinks {
         }
         self.handshake.check_peer(&peer)?;
         if let Some(me) = self.removals.find_refusal(self.handshake.node, peer.node) {
-            return Err(Refusal::Removed(Some(me)));
+            return Err(Refusal::Removed(me));
         }
         if let (Some(guard), Some(digest)) = (&self.guard, digest)
             && guard.is_replaced(peer.node, digest)
