@@ -6,7 +6,6 @@ from coronet import (
     ErrorCode,
     GetResponse,
     InvalidSizeError,
-    Mutation,
     NotEnoughReplicasError,
     ServerError,
     UnknownKeyspaceError,

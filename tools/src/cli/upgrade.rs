@@ -6,7 +6,6 @@ use coronet_net::client::{Client, ClientError, Topology};
 use coronet_net::report::{NodeRelease, VersionStatus};
 use coronet_ring::NodeId;
 use coronet_ring::topology::ClusterVersion;
-use futures_util::stream::StreamExt;
 
 use super::print;
 use crate::common::exit::{CliError, Exit};

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from struct import iter_unpack
 
-from ..errors import ErrorCode, ProtocolError, create_server_error
+from ..errors import ProtocolError
 from ..responses import Member, Topology
 from .frame import VERSION, Reply
 from .reader import FieldReader

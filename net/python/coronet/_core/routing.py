@@ -1,7 +1,7 @@
 """Chooses the node and the core for an attempt."""
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from ..responses import Topology

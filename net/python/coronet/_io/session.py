@@ -8,7 +8,7 @@ from time import monotonic
 from .._core.address import Address
 from .._core.call import Call, Failure, Operation
 from .._core.clock import ServerClock
-from .._core.frame import Op, Reply
+from .._core.frame import Reply
 from .._core.routing import find_core
 from .._core.settings import ClientSettings
 from ..errors import (
