@@ -164,7 +164,7 @@ fn measure_amplification(
     })
 }
 
-/// 32 flushes of data: two levels below level 0, as in a quick run of `perf/engines`.
+/// 32 flushes of data: two levels below level 0.
 #[test]
 fn compacting_a_burst_at_once_writes_less() {
     let policy = scale_policy(CompactionPolicy::leveled());
