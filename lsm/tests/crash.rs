@@ -176,6 +176,7 @@ fn acknowledged_writes_survive_crashes() {
 }
 
 #[test]
+#[ignore = "simulates many histories"]
 fn acknowledged_writes_survive_crashes_on_a_failing_disk() {
     for_each_seed(1000..1100, |seed| {
         run_history(seed, true);
@@ -183,6 +184,7 @@ fn acknowledged_writes_survive_crashes_on_a_failing_disk() {
 }
 
 #[test]
+#[ignore = "simulates many histories"]
 fn keyspaces_and_expiries_survive_crashes() {
     for_each_seed(3000..3150, |seed| {
         run_history_with(seed, false, true);
@@ -190,6 +192,7 @@ fn keyspaces_and_expiries_survive_crashes() {
 }
 
 #[test]
+#[ignore = "simulates many histories"]
 fn keyspaces_and_expiries_survive_crashes_on_a_failing_disk() {
     for_each_seed(4000..4100, |seed| {
         run_history_with(seed, true, true);

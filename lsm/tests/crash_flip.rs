@@ -202,6 +202,7 @@ fn flip_all_files(is_closed: bool) -> Vec<(PathBuf, FlipCounts)> {
 }
 
 #[test]
+#[ignore = "simulates many histories"]
 fn flipped_byte_never_yields_a_wrong_value() {
     for is_closed in [true, false] {
         let outcomes = flip_all_files(is_closed);

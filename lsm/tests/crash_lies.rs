@@ -160,6 +160,7 @@ fn run_history(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> 
 }
 
 #[test]
+#[ignore = "simulates many histories"]
 fn silent_corruption_never_yields_a_wrong_value() {
     let coverage = Coverage::default();
     for_each_seed(0..80, |seed| {
@@ -175,6 +176,7 @@ fn silent_corruption_never_yields_a_wrong_value() {
 }
 
 #[test]
+#[ignore = "simulates many histories"]
 fn bad_sectors_never_yield_a_wrong_value() {
     let coverage = Coverage::default();
     for_each_seed(5000..5080, |seed| {

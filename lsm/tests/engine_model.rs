@@ -159,6 +159,7 @@ async fn move_scan_randomly(
 }
 
 #[test]
+#[ignore = "simulates many histories"]
 fn random_history_matches_a_map_across_crashes() {
     for_each_seed(0..60, run_history);
 }

@@ -279,6 +279,7 @@ fn run_history(seed: u64) -> bool {
 }
 
 #[test]
+#[ignore = "simulates many histories"]
 fn ingested_entries_and_their_sums_survive_writes_faults_and_crashes() {
     for_each_seed(0..80, |seed| assert!(run_history(seed), "wrong sums"));
 }

@@ -214,7 +214,7 @@ fn commands_reply_as_in_redis() {
         ("GET a", "$-1\r\n"),
         ("SET a 1", "+OK\r\n"),
         ("get a", "$1\r\n1\r\n"),
-        ("SET a 22 GET", "$1\r\n1\r\n"),
+        ("SET a 22", "+OK\r\n"),
         ("STRLEN a", ":2\r\n"),
         ("TYPE a", "+string\r\n"),
         ("TYPE b", "+none\r\n"),
@@ -329,7 +329,7 @@ fn hset_of_a_counter_is_not_left_to_a_replica_that_may_lack_it() {
     let hash = TypedValue::Map([(b"count".to_vec(), TypedValue::Counter(5))].into());
     node.stored.insert(b"typed".to_vec(), (hash.encode(), Expiry::NEVER));
     // This node refuses the conditional write, and would panic at a mutation.
-    assert!(node.run_command("HSET typed other 1 count 100").starts_with("-WRONGTYPE"));
+    assert!(node.run_command("HSET typed other 1 count 100").starts_with("-ERR not supported"));
 }
 
 #[test]
@@ -493,8 +493,7 @@ fn pipelined_commands_reply_in_order() {
 /// An update is a read followed by a write; a pipelined write must not run between the two.
 #[test]
 fn later_write_waits_for_an_update_of_its_key() {
-    let updates = ["DEL a", "EXPIRE a 10", "PERSIST a", "GETEX a EX 10", "SET a 3 GET"];
-    for update in updates.into_iter().chain(["SET a 3 KEEPTTL"]) {
+    for update in ["DEL a", "EXPIRE a 10", "PERSIST a", "GETEX a EX 10", "SET a 3 KEEPTTL"] {
         let mut node = Node::new();
         node.writes_are_ordered = true;
         node.run_command("SET a 1 EX 100");
@@ -513,17 +512,15 @@ fn later_write_waits_for_an_update_of_its_key() {
 /// The first replica is silent, and the next one finds that the key has changed.
 #[test]
 fn set_in_doubt_is_repeated_under_its_token_without_the_condition() {
-    for (command, reply) in [("SET a 2 KEEPTTL", "+OK\r\n"), ("SET a 2 GET", "$1\r\n1\r\n")] {
-        let mut node = Node::new();
-        node.run_command("SET a 1");
-        node.failures = vec![ErrorCode::InDoubt];
-        assert_eq!(node.run_command(command), reply);
-        assert_eq!(node.run_command("GET a"), "$1\r\n2\r\n");
-        let [_, (token, _), repeated] = node.puts[..] else { panic!("{:?}", node.puts) };
-        assert_eq!(repeated.0, token);
-        assert!(repeated.1.contains(RequestFlags::GIVEN_TOKEN));
-        assert!(!repeated.1.contains(RequestFlags::IF_UNCHANGED));
-    }
+    let mut node = Node::new();
+    node.run_command("SET a 1");
+    node.failures = vec![ErrorCode::InDoubt];
+    assert_eq!(node.run_command("SET a 2 KEEPTTL"), "+OK\r\n");
+    assert_eq!(node.run_command("GET a"), "$1\r\n2\r\n");
+    let [_, (token, _), repeated] = node.puts[..] else { panic!("{:?}", node.puts) };
+    assert_eq!(repeated.0, token);
+    assert!(repeated.1.contains(RequestFlags::GIVEN_TOKEN));
+    assert!(!repeated.1.contains(RequestFlags::IF_UNCHANGED));
 }
 
 #[test]

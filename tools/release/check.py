@@ -5,12 +5,16 @@ import argparse
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from checksums import list_releases
 from player import Player
 from sandbox import Programs, StepError, open_sandbox
 from transcript import Step, find_missing, parse_steps
+
+# A check waits for most of its time.
+PARALLEL_CHECKS = 3
 
 
 def replay(player: Player, steps: list[Step]) -> Iterator[str]:
@@ -43,14 +47,16 @@ def parse_arguments(description: str) -> tuple[Programs, str]:
 
 def run_checks(checks: dict[str, Iterator[str]], only: str) -> None:
     """Each check runs when it is iterated, and yields its failures."""
-    results = []
-    for name, pending in checks.items():
-        if only in name:
-            started_at = time.monotonic()
-            failures = list(pending)
-            verdict = f"{name}: {'FAILED' if failures else 'ok'} in {time.monotonic() - started_at:.0f} s"
-            print(verdict, *failures, sep="\n", flush=True)
-            results.append(not failures)
+
+    def run_check(name: str) -> bool:
+        started_at = time.monotonic()
+        failures = list(checks[name])
+        verdict = f"{name}: {'FAILED' if failures else 'ok'} in {time.monotonic() - started_at:.0f} s"
+        print("\n".join([verdict, *failures]), flush=True)
+        return not failures
+
+    with ThreadPoolExecutor(PARALLEL_CHECKS) as pool:
+        results = list(pool.map(run_check, (name for name in checks if only in name)))
     if not results or not all(results):
         sys.exit(f"{sum(results)} of {len(results)} checks pass: see tools/release/README.md")
 

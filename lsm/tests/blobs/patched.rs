@@ -33,6 +33,7 @@ async fn open_with_keys(env: &SimEnv, options: Options, keys: u64, len: usize) -
 }
 
 #[test]
+#[ignore = "simulates a heavy load"]
 fn tenfold_value_writes_less_than_twice_as_much_although_each_revision_is_flushed() {
     let [small, large] = [35_000, 350_000].map(|len| {
         let mut bytes = 0;

@@ -170,6 +170,7 @@ mod tests {
             AdminRequest::Repair { keyspace: "", is_full: true },
             AdminRequest::Repair { keyspace: "carts", is_full: false },
             AdminRequest::Set { name: "write.blind", value: "siblings" },
+            AdminRequest::Compact { keyspace: "carts", is_for_all_nodes: true, starts: false },
         ];
         for action in actions {
             let mut body = Vec::new();
@@ -181,7 +182,7 @@ mod tests {
             body.push(0);
             assert!(AdminRequest::decode(&body).is_err());
         }
-        assert_eq!(AdminRequest::decode(&[9]), Err(DecodeError::OutOfBounds("action")));
+        assert_eq!(AdminRequest::decode(&[10]), Err(DecodeError::OutOfBounds("action")));
     }
 
     #[test]

@@ -89,7 +89,7 @@ fn run_duel(seed: u64) -> usize {
             Event::Turn => proposer.take_turn(world, effects),
             Event::Request(to, request) => {
                 let response = replicas[to.0 as usize].take_step(super::tests::to_step(&request));
-                let is_synced = !matches!(response, Reply::Digest(_));
+                let is_synced = !matches!(response, Reply::Outbid(_));
                 let at = (now + SYNC_TIME * u64::from(is_synced) + DELAY + draw() % DELAY, draw());
                 events.insert(at, (id, step, Event::Response(to, response)));
             }

@@ -105,7 +105,7 @@ fn outbid_round_does_not_wait_for_a_silent_replica() {
     with_proposer(|proposer, world| {
         let mut effects = Vec::new();
         proposer.on_response(NodeId(0), promise(None), world, &mut effects);
-        proposer.on_response(NodeId(1), Some(Reply::Digest(9)), world, &mut effects);
+        proposer.on_response(NodeId(1), Some(Reply::Outbid(9)), world, &mut effects);
         while effects.is_empty() {
             world.now = proposer.next_tick().unwrap();
             proposer.tick(world, &mut effects);
@@ -188,7 +188,7 @@ fn own_replica_accepts_a_set_first_and_commits_it_last() {
 
 #[test]
 fn set_is_committed_nowhere_without_the_accept_of_a_majority() {
-    let outbid = |from| (from, Reply::Digest(99));
+    let outbid = |from| (from, Reply::Outbid(99));
     assert_eq!(list_effects_of_set(&[outbid(0)]), ["accept 0", "accept 0, accept 1, accept 2"]);
     let effects = list_effects_of_set(&[(0, Reply::Stored), outbid(1), outbid(2)]);
     assert_eq!(effects, ["accept 0", "commit 1, commit 2", "", ""]);
@@ -225,7 +225,7 @@ fn outbid_shortcut_is_forwarded_only_if_its_proposal_is_buried() {
             let Step::Store { register, .. } = to_step(request) else { panic!() };
             proposer.on_response(NodeId(0), Some(Reply::Stored), world, effects);
             for from in [1, 1, 2] {
-                proposer.on_response(NodeId(from), Some(Reply::Digest(99)), world, effects);
+                proposer.on_response(NodeId(from), Some(Reply::Outbid(99)), world, effects);
             }
             proposer.tick(world, effects);
             assert_eq!(
@@ -375,7 +375,7 @@ fn key_has_no_shortcut_for_a_longer_time_while_rounds_are_slow() {
 
 fn outbid(proposer: &mut Proposer, world: &mut World<'_>, effects: &mut Vec<Effect>) {
     for from in [1, 2].map(NodeId) {
-        proposer.on_response(from, Some(Reply::Digest(999)), world, effects);
+        proposer.on_response(from, Some(Reply::Outbid(999)), world, effects);
     }
 }
 

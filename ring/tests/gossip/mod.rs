@@ -149,6 +149,7 @@ fn cluster_converges_in_few_rounds_despite_losses() {
 }
 
 #[test]
+#[ignore = "simulates a large cluster"]
 fn thousand_nodes_converge_within_30_rounds() {
     for (count, drop, max_rounds) in [(300, 10, 25), (1_000, 0, 30)] {
         let mut cluster = Cluster::new(count, 5, 13, drop);

@@ -47,7 +47,7 @@ struct World {
     next_id: u128,
     /// Nodes that lost their disk while they may still be voters or members.
     lost: BTreeSet<NodeId>,
-    /// Without reports, nodes behave like those of release 4d45d51d.
+    /// Without reports, nodes neither readmit a voter nor found a new log.
     has_reports: bool,
 }
 
@@ -380,6 +380,7 @@ fn all_nodes_see_the_same_versions_and_none_is_lost() {
 fn voter_with_a_replaced_disk_completes_a_majority() {
     let worlds = DEFAULT_SEEDS.map(World::new).filter(|world| world.nodes.len() == 3);
     for (run, mut world) in worlds.enumerate() {
+        world.has_reports = true;
         (0..400).for_each(|_| world.run_faultless_round());
         let mut ids: Vec<NodeId> = world.nodes.keys().copied().collect();
         ids.sort_by_key(|id| world.nodes[id].log.as_ref().unwrap().is_leader());

@@ -96,6 +96,7 @@ fn pipeline_that_is_sent_before_any_reply_is_read_gets_all_replies() {
 }
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn pipeline_beyond_the_limit_ends_with_an_error() {
     let dir = create_dir();
     let node = start_node(&dir, "1", "32 MiB");

@@ -196,6 +196,7 @@ fn one_node_grows_to_three_under_load() {
 }
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn node_leaves_a_cluster_of_four_under_load() {
     let mut nodes = Nodes::bootstrap();
     (0..3).for_each(|_| nodes.add_node());
@@ -211,6 +212,7 @@ fn node_leaves_a_cluster_of_four_under_load() {
 }
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn old_replicas_delete_exactly_the_copies_that_a_fourth_node_takes() {
     let mut nodes = Nodes::bootstrap();
     (0..2).for_each(|_| nodes.add_node());

@@ -210,6 +210,7 @@ fn largest_key_and_value_are_stored() {
 }
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn clients_that_do_not_read_are_disconnected_at_the_memory_limit() {
     const LIMIT: u64 = 8 << 20;
     let scratch = tempfile::tempdir().unwrap();

@@ -12,6 +12,7 @@ const SHARD: ImportTable = &[
     ("config", &[]),
     ("engine_key", &[]),
     ("error", &[]),
+    ("object_view", &[]),
     ("request", &[]),
     ("context", &[]),
     ("store", &["context"]),

@@ -101,6 +101,7 @@ fn fill_disk(server: &Server, tree: &Path, scratch: &Path) -> (Vec<(String, Path
 }
 
 #[test]
+#[ignore = "puts real nodes under a heavy load"]
 fn full_disk_refuses_writes_and_recovers() {
     let mounted =
         Disk::mount().inspect_err(|reason| _ = crate::prerequisite::require(false, reason));

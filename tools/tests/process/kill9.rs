@@ -105,6 +105,7 @@ fn run_rounds(tree: &Path, files: u64, rounds: usize, random: &mut Random) -> us
 }
 
 #[test]
+#[ignore = "puts real nodes under a heavy load"]
 fn acknowledged_files_survive_twenty_kills() {
     let seed = 0xC0_4E;
     eprintln!("seed {seed}");

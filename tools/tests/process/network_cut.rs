@@ -140,11 +140,13 @@ fn check_partition<const N: usize>(island: &[usize], island_quorum: u8, mainland
 }
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn writes_on_both_sides_of_a_partition_become_siblings() {
     check_partition::<3>(&[2], 1, 2);
 }
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn fallback_replicas_serve_both_sides_and_deliver_hints() {
     check_partition::<5>(&[3, 4], 2, 2);
 }

@@ -139,6 +139,7 @@ fn pair_regions(east: &Region, west: &Region) -> WideAreaNetwork {
 }
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn regions_that_were_cut_apart_converge_and_only_then_collect() {
     let east = Region::start::<2>();
     let west = Region::start::<1>();
@@ -173,6 +174,7 @@ fn regions_that_were_cut_apart_converge_and_only_then_collect() {
 }
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn standby_and_second_gateway_take_over_and_removal_is_final() {
     let mut east = Region::start::<3>();
     let mut west = Region::start::<1>();

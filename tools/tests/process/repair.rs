@@ -153,6 +153,7 @@ fn damaged_block_heals_without_an_operator() {
 }
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn deleted_sstable_heals_without_an_operator() {
     let (mut cluster, table) = start_flushed_cluster();
     cluster.stop_node(0);

@@ -9,6 +9,7 @@ use crate::support::locate_coronetd;
 const PORTS: u16 = 36;
 
 #[test]
+#[ignore = "puts real nodes under a heavy load"]
 fn training_loads_succeed_on_all_protocols() {
     // Above the ports of other tests, and below those of outgoing connections.
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();

@@ -5,6 +5,7 @@ use crate::support::run_coronet;
 use crate::{expect_failure, expect_warning, run_line};
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn last_node_refuses_changes_until_it_founds_a_new_log() {
     let mut cluster = Cluster::start_with::<3>(3, &[("CORONET_PARTITIONS", "16")]);
     let nodes = cluster.addresses();

@@ -55,7 +55,7 @@ fn samples_hold_with_todays_programs() {
 }
 
 #[test]
-#[ignore = "takes over a minute"]
+#[ignore = "restarts each sample cluster many times"]
 fn samples_hold_after_crashes_during_the_raise() {
     run_on_programs("check_raise.py", &[]);
 }

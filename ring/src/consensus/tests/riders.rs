@@ -106,7 +106,7 @@ fn pause_for_a_rival_leaves_time_for_the_rider_with_the_first_deadline() {
             }
             world.now = 400_000;
             // The first refusal makes the round ask all replicas.
-            holder.on_response(NodeId(0), Some(Reply::Digest(999)), world, effects);
+            holder.on_response(NodeId(0), Some(Reply::Outbid(999)), world, effects);
             outbid(&mut holder, world, effects);
             assert_eq!(holder.next_tick(), Some(world.now + pause));
         });

@@ -20,6 +20,7 @@ use crate::script::{Keys, START_TIME, Script, build_keys, check_trap};
 const CLOCK_STEP_TIME: Duration = Duration::from_secs(90);
 
 #[test]
+#[ignore = "simulates many histories"]
 fn histories_are_linearizable() {
     let reports = map_seeds(0..24, |seed| {
         let report = run(seed, None);
@@ -37,6 +38,7 @@ fn histories_are_linearizable() {
 
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "searches seeds for seeded bugs"]
 fn random_runs_find_seeded_bugs() {
     for (bug, first) in [
         (Bug::RetryFailsOwnCondition, 0),

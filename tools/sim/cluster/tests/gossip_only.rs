@@ -22,6 +22,7 @@ fn hundred_nodes_agree_after_faults() {
 /// A cluster of more than 100 nodes has only 16 initial nodes. In the end all nodes suspect the
 /// killed node and no other.
 #[test]
+#[ignore = "simulates a heavy load"]
 fn two_hundred_nodes_join_through_sixteen_initial_nodes() {
     let report = run(1, &Options { nodes: 200, seconds: 5 });
     assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));

@@ -38,6 +38,7 @@ fn crowds_get_one_order() {
 
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "searches seeds for seeded bugs"]
 fn crowds_find_seeded_bugs() {
     for (bug, first) in [
         (Bug::RiderSeesOldObject, 0),
@@ -471,6 +472,7 @@ fn reads_of_many_large_values_wait_for_each_other_instead_of_being_refused() {
 
 /// Each read takes more than the last quarter of its timeout.
 #[test]
+#[ignore = "simulates a heavy load"]
 fn slow_large_reads_start_only_if_they_can_finish_and_the_rest_is_refused_at_once() {
     let script = start("N=3", None);
     let keys = Vec::from_iter((0..=255).map(|key| vec![key]));

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::{Op, Quorum, RequestHeader};
+use coronet_net::{Op, Quorum, RequestHeader, Status};
 use coronet_ring::consensus::find_leader;
 use futures_util::future::join_all;
 
@@ -13,7 +13,13 @@ use crate::script::{Script, build_keys};
 
 pub fn store_large_values(script: &Script, keys: Vec<Vec<u8>>, bytes: usize) -> Vec<String> {
     let header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(Op::Put, 0) };
-    keys.chunks(4).for_each(|keys| drop(put_all(script, keys, bytes, &header)));
+    for chunk in keys.chunks(4) {
+        // Some are refused as busy.
+        let is_stored = || {
+            put_all(script, chunk, bytes, &header).iter().all(|it| it.header.status == Status::Ok)
+        };
+        assert!((0..10).any(|_| is_stored()));
+    }
     keys.into_iter().flat_map(String::from_utf8).collect()
 }
 
@@ -29,13 +35,15 @@ fn check_served_or_busy(script: &Script, keys: &[String], replies: &[String], mi
     let [served, busy] = [":1", "-ERR busy"].map(count);
     assert!(served >= min_served && busy > 0 && served + busy == keys.len(), "{replies:?}");
     for (key, reply) in keys.iter().zip(replies).step_by(9) {
-        assert_eq!(script.redis(1, &format!("TTL {key}")) == "-1", reply.contains("busy"));
+        let ttl = script.redis(1, &format!("TTL {key}"));
+        assert_eq!(ttl == "-1", reply.contains("busy"), "TTL {ttl} after {reply}");
     }
 }
 
 /// The links carry the values of only some of the rounds in time. On the slower ones, a full window
 /// takes longer than rounds that are stuck may hold it. On the slowest, a leader is silent for seconds.
 #[test]
+#[ignore = "simulates a heavy load"]
 fn short_requests_about_large_values_are_served_or_busy_and_not_applied() {
     for (mib_per_second, count, hosts, min_served) in
         [(24, 180, 1, 40), (12, 90, 3, 40), (8, 80, 1, 12), (6, 60, 1, 12)]

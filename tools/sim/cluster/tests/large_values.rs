@@ -40,6 +40,7 @@ fn store_on_disks(script: &mut Script, count: usize, mib_per_second: u64) -> Vec
 
 /// The values are more than a control core may hold.
 #[test]
+#[ignore = "simulates a heavy load"]
 fn crowd_of_new_connections_is_served_by_the_size_of_the_recent_reads() {
     let mut script = start("N=3", None);
     let keys = store_on_disks(&mut script, 48, 400);
@@ -63,6 +64,7 @@ fn reads_that_are_slow_behind_others_ask_no_further_replica() {
 
 /// The replicas refuse most of the first wave, so the second one waits for the window.
 #[test]
+#[ignore = "simulates a heavy load"]
 fn crowd_of_connections_with_small_replies_so_far_is_served_or_busy() {
     let mut script = start("N=3", None);
     let keys = store_on_disks(&mut script, 12, 800);
@@ -158,6 +160,7 @@ fn read_behind_slow_ones_is_busy_before_its_deadline() {
 
 /// Host 1 gets each message after 2 to 6 s. It is the first replica of some of the keys.
 #[test]
+#[ignore = "simulates a heavy load"]
 fn large_write_leaves_a_lagging_first_replica_in_time() {
     let mut script = start("N=3", None);
     let header = RequestHeader { deadline_us: 1_500_000, ..RequestHeader::new(Op::Put, 0) };

@@ -6,6 +6,7 @@ use coronet_sim_cluster::cluster::conditions::run_scripts;
 use crate::parallel::map_seeds;
 
 #[test]
+#[ignore = "simulates many histories"]
 fn scripts_get_one_order() {
     let reports = map_seeds(0..16, |seed| {
         let (report, scripts) = run_scripts(seed, None);
@@ -26,6 +27,7 @@ fn scripts_get_one_order() {
 
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "searches seeds for seeded bugs"]
 fn scripts_find_seeded_bugs() {
     use coronet_probe::Bug;
 

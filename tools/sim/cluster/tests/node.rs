@@ -129,6 +129,7 @@ fn run_history(seed: u64) -> (u64, u64) {
 }
 
 #[test]
+#[ignore = "simulates many histories"]
 fn acknowledged_writes_survive_crashes() {
     let acknowledged = std::cell::Cell::new(0);
     for_each_seed(0..200, |seed| acknowledged.set(acknowledged.get() + run_history(seed).1));

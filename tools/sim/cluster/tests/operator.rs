@@ -31,13 +31,14 @@ fn no_mistake_loses_data_or_leaves_no_way_out() {
 
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "searches seeds for seeded bugs"]
 fn seeded_bugs_are_found() {
     use coronet_probe::Bug;
     for (bug, first_seed, checker) in [
         (Bug::OlderMembersIgnored, 67, "lost: "),
-        (Bug::VotersIgnoreRacks, 822, "no way out: "),
+        (Bug::VotersIgnoreRacks, 367, "no way out: "),
         (Bug::RefusedChangeProposed, 32, "failed command: "),
-        (Bug::ReplacementsNotCounted, 415, "lost: "),
+        (Bug::ReplacementsNotCounted, 51, "lost: "),
     ] {
         // These seeds begin with the same mistake.
         let mut seeds = (0..40).map(|round| first_seed + round * MISTAKE_KINDS);

@@ -92,6 +92,7 @@ fn later_number_wins_although_the_earlier_one_is_converted_last() {
 }
 
 #[test]
+#[ignore = "simulates a heavy load"]
 fn counter_that_two_regions_write_sheds_its_actors_and_stays_exact() {
     let (mut world, relays) = start_regions(None);
     for _ in 0..260 {

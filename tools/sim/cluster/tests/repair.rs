@@ -261,9 +261,9 @@ fn expiring_value_that_an_earlier_release_has_missed_is_repaired_after_the_upgra
             // The power fails before the coordinator stores hints.
             script.while_stopped(&[0, 1, 2], |_| {});
             let _watch = Watch::start(bug);
+            assert_eq!(fetch_copy(&script, 1, b"key"), None);
             script.heal();
             set_default_ttl(&mut script, "");
-            assert_eq!(fetch_copy(&script, 1, b"key"), None);
             script.settle();
             let listed = sum_counters(&script, LISTED);
             script.settle();

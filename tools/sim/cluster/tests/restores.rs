@@ -465,9 +465,10 @@ fn copy_and_original_that_run_in_turns_hide_no_write_of_each_other() {
 #[cfg(debug_assertions)]
 fn directory_that_has_missed_only_a_run_retains_its_only_copies() {
     // Like an expiring value of an earlier release, this one is in no sum, so it stays the only copy.
-    let mut script = Script::start_configured("N=3", 3600, Some(Bug::SumsIgnoreExpiring), |host| {
+    let mut script = Script::start_configured("N=3", 3600, None, |host| {
         host.settings_mut().repair_interval = Duration::from_secs(30);
     });
+    let _watch = coronet_probe::Watch::start(Some(Bug::SumsIgnoreExpiring));
     let keys = build_keys("key", 2);
     script.cut_off(0);
     script.put(0, &keys[0], Some(Expiry(u64::MAX / 2)));

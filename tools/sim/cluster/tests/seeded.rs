@@ -52,6 +52,7 @@ const FIRST_SEEDS: &[(Bug, u64)] = &[
 ];
 
 #[test]
+#[ignore = "searches seeds for seeded bugs"]
 fn every_seeded_bug_is_found() {
     let next_bug = AtomicUsize::new(0);
     std::thread::scope(|threads| {
@@ -77,6 +78,7 @@ fn search_remaining_bugs(next_bug: &AtomicUsize) {
 }
 
 #[test]
+#[ignore = "searches seeds for seeded bugs"]
 fn upgrade_finds_a_raise_without_all_pledges() {
     let seed = (0..MAX_SEEDS_PER_BUG).find(|seed| {
         let report = upgrade::run_with_bug(*seed, Some(Bug::PledgesNotAwaited));

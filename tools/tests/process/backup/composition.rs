@@ -32,6 +32,7 @@ fn write_each_type(client: &Client, prefix: &str) {
 }
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn region_that_is_filled_from_an_old_backup_equals_its_partner() {
     let scratch = tempfile::tempdir().unwrap();
     let repository = scratch.path().display();

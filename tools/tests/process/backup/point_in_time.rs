@@ -47,6 +47,7 @@ fn mark_time(addr: &str) -> (String, Contents) {
 }
 
 #[test]
+#[ignore = "waits for timers of real nodes"]
 fn each_time_is_restored_across_a_killed_follower_and_a_new_backup() {
     let (scratch, node) = start_node();
     let addr = &node.addr;

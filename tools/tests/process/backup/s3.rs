@@ -19,6 +19,7 @@ use crate::support::Background;
 const OUTAGE_REQUESTS: usize = 12;
 
 #[test]
+#[ignore = "needs .ci/install-seaweedfs"]
 fn encrypted_backup_is_pruned_verified_and_restored_through_outages() {
     let Some(s3) = Bucket::open() else { return };
     let (scratch, source) = start_node();
@@ -44,6 +45,7 @@ fn encrypted_backup_is_pruned_verified_and_restored_through_outages() {
 }
 
 #[test]
+#[ignore = "needs .ci/install-seaweedfs"]
 fn create_and_follow_go_on_in_an_append_only_bucket_that_loses_replies() {
     let Some(s3) = Bucket::open() else { return };
     let (_scratch, node) = start_node();
@@ -75,6 +77,7 @@ fn create_and_follow_go_on_in_an_append_only_bucket_that_loses_replies() {
 }
 
 #[test]
+#[ignore = "needs .ci/install-seaweedfs"]
 fn exit_code_tells_an_outage_from_what_needs_a_person() {
     let Some(s3) = Bucket::open() else { return };
     let (_scratch, node) = start_node();
@@ -121,6 +124,7 @@ fn exit_code_tells_an_outage_from_what_needs_a_person() {
 }
 
 #[test]
+#[ignore = "needs .ci/install-seaweedfs"]
 fn uploads_have_the_checksum_that_object_lock_needs_unless_it_is_turned_off() {
     let Some(s3) = Bucket::open() else { return };
     let (_scratch, node) = start_node();
@@ -140,6 +144,7 @@ fn uploads_have_the_checksum_that_object_lock_needs_unless_it_is_turned_off() {
 
 /// The proxy stands in for every provider. The relative URI of a task has a fixed host, and is left out.
 #[test]
+#[ignore = "needs .ci/install-seaweedfs"]
 fn incomplete_or_unusable_credentials_are_named_at_once() {
     const KEYS: &str = r#"{"AccessKeyId": "dummy", "SecretAccessKey": "dummy", "Token": "",
         "Expiration": "2999-01-01T00:00:00Z"}"#;
@@ -188,6 +193,7 @@ async fn can_create_repository(s3: &Bucket, prefix: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs .ci/install-seaweedfs"]
 fn link_that_is_slower_than_the_timeout_gets_more_time() {
     let Some(s3) = Bucket::open() else { return };
     s3.proxy.set_rule(|_| Some(Fault::DelayReply(Duration::from_millis(80))));
@@ -195,6 +201,7 @@ fn link_that_is_slower_than_the_timeout_gets_more_time() {
 }
 
 #[test]
+#[ignore = "needs .ci/install-seaweedfs"]
 fn outage_finds_the_seeded_bug() {
     let Some(s3) = Bucket::open() else { return };
     for bug in [AVAILABLE.then_some(Bug::OutageEndsBackup), None] {

@@ -157,6 +157,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "simulates many histories"]
     fn counters_sets_and_registers_match_the_model_without_receipts(steps in generate_long_history()) {
         check_algebra(&run_history(steps));
     }

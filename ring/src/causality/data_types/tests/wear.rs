@@ -178,6 +178,7 @@ fn run_busy_history(seed: u64) {
 }
 
 #[test]
+#[ignore = "simulates many histories"]
 fn busy_value_of_crashing_replicas_matches_the_model_and_sheds_actors() {
     (0..4).for_each(run_busy_history);
 }

@@ -46,7 +46,7 @@ impl RefusedHints {
     pub(super) fn push_partition(&mut self, hint: &OutgoingRequest, me: NodeId) {
         self.replaced += usize::from(!hint.key.is_empty());
         let target = match hint.request {
-            Call::Merge { hint_for: Some(target), .. } => target,
+            Call::Merge { hint_for: Some(target), .. } | Call::HintPartition { target } => target,
             _ => me,
         };
         self.partitions.insert(PartitionHint {
@@ -95,7 +95,7 @@ mod tests {
             let (taken, replaced) = refused.take();
             assert_eq!(replaced, expected);
             assert!(taken.iter().map(|hint| hint.key.len()).eq([0, 1, 1]));
-            assert_eq!(taken[0].request, hint(0).request);
+            assert_eq!(taken[0].request, Call::HintPartition { target: NodeId(2) });
             hints = taken;
         }
     }

@@ -58,7 +58,7 @@ fn apply_write_in(
     let write = ClientWrite { value, context, ..ClientWrite::default() };
     let request = Call::Apply {
         write,
-        preface: Preface::default(),
+        preface: Preface { is_informed: true, ..Preface::default() },
         durability: Durability::Buffered,
         hint_for: None,
     };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use coronet_net::codec::{KeyListBuf, MultiGetResults, PutBody, Request};
 use coronet_net::{ErrorCode, Status};
+use coronet_probe::Promotion;
 use coronet_server::node::ShardConfig;
 
 use crate::stepped::support::{Conn, TestNode, build_config};
@@ -143,15 +144,17 @@ fn reads_wait_while_64_mib_are_in_transit_to_the_core_of_their_clients() {
 
 #[test]
 fn reads_are_busy_while_64_mib_of_copies_wait_for_the_coordinator() {
-    let node = TestNode::with(ShardConfig { replicas: 3, ..build_config(2) });
-    let clients = flood_with_reads(&node, || node.pretend_replicas());
-    node.deliver_messages();
-    let copies = node.take_coordinated().len();
-    assert!((63..=64).contains(&((copies * VALUE.len()) >> 20)), "{copies} copies");
-    node.deliver_messages();
-    let replies = clients.iter().flat_map(Conn::take_replies);
-    let busy = replies.filter(|reply| reply.status() == Status::Error(ErrorCode::Busy));
-    assert_eq!(copies + busy.count(), 8000);
+    Promotion::BeforeStart.force(|| {
+        let node = TestNode::with(ShardConfig { replicas: 3, ..build_config(2) });
+        let clients = flood_with_reads(&node, || node.pretend_replicas());
+        node.deliver_messages();
+        let copies = node.take_coordinated().len();
+        assert!((63..=64).contains(&((copies * VALUE.len()) >> 20)), "{copies} copies");
+        node.deliver_messages();
+        let replies = clients.iter().flat_map(Conn::take_replies);
+        let busy = replies.filter(|reply| reply.status() == Status::Error(ErrorCode::Busy));
+        assert_eq!(copies + busy.count(), 8000);
+    });
 }
 
 #[test]

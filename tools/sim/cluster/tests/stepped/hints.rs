@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::stepped::support::{TestNode, build_config};
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::{Quorum, RequestHeader};
+use coronet_probe::Promotion;
 use coronet_ring::region::message::RelayRequest;
 use coronet_ring::rpc::{
     AppliedWrite, Call, ClientWrite, Durability, Preface, ReplicaError, Reply,
@@ -113,16 +114,18 @@ fn large_hints_wait_while_32_mib_of_them_are_not_stored() {
 
 #[test]
 fn stopping_node_waits_until_a_refused_hint_is_stored() {
-    let node = start_with_unreachable_replica();
-    let conn = node.connect_client(0);
-    let header = RequestHeader { w: Quorum(1), ..conn.header() };
-    conn.send(&header, &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
-    node.deliver_messages();
-    assert_eq!(node.refuse_hints(), 1);
-    node.settle();
-    node.cores[0].drain();
-    assert_eq!(node.cores[0].in_flight(), 1);
-    node.settle_and_tick();
-    assert_eq!(node.cores[0].in_flight(), 0);
-    assert!(node.has_hint_for(NodeId(101)));
+    Promotion::BeforeStart.force(|| {
+        let node = start_with_unreachable_replica();
+        let conn = node.connect_client(0);
+        let header = RequestHeader { w: Quorum(1), ..conn.header() };
+        conn.send(&header, &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
+        node.deliver_messages();
+        assert_eq!(node.refuse_hints(), 1);
+        node.settle();
+        node.cores[0].drain();
+        assert_eq!(node.cores[0].in_flight(), 1);
+        node.settle_and_tick();
+        assert_eq!(node.cores[0].in_flight(), 0);
+        assert!(node.has_hint_for(NodeId(101)));
+    });
 }

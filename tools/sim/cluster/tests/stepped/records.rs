@@ -14,7 +14,7 @@ use coronet_ring::{
     Actor, Cycle, Dot, Epoch, Hlc, KeyspaceId, ObjectRef, PartitionId, PlacedNode, PlacementTable,
     Topology, key_hash,
 };
-use coronet_server::node::{CoreMessage, ShardConfig};
+use coronet_server::node::{ControlMessage, CoreMessage, ShardConfig};
 use coronet_sim::Rng;
 
 use crate::stepped::fence::{SUCCESSOR, list_partition, place_all_partitions, publish_topology};
@@ -183,7 +183,13 @@ fn open_batch_leaves_before_a_later_message() {
             let read = Record { rpc_id, action, ..build_record(&topology, &[1], &[]) };
             node.cores[0].on_core_message(CoreMessage::from_record(&read, Nanos(u64::MAX)));
         }
-        matches!(node.take_messages()[..], [CoreMessage::Secondary(_), CoreMessage::Control(_)])
+        matches!(
+            node.take_messages()[..],
+            [
+                CoreMessage::Control(ControlMessage::Batch(_)),
+                CoreMessage::Control(ControlMessage::Response { .. })
+            ]
+        )
     });
 }
 

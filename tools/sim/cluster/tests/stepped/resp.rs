@@ -173,8 +173,20 @@ fn command_for_another_type_is_refused_except_set() {
         ("HINCRBY k a 1", "-WRONGTYPE"),
         ("GET k", "$1 1"),
     ];
-    let node = TestNode::new(1);
-    check_pipeline(&node, &script);
+    check_pipeline(&TestNode::new(1), &script);
+}
+
+#[test]
+fn set_with_get_keeps_its_place_in_a_pipeline() {
+    let script = [
+        ("SET a 1", "+OK"),
+        ("SET a 2 GET", "$1 1"),
+        ("GET a", "$1 2"),
+        ("SET a 3 GET", "$1 2"),
+        ("SET a 4", "+OK"),
+        ("GET a", "$1 4"),
+    ];
+    check_pipeline(&TestNode::new(1), &script);
 }
 
 #[test]

@@ -15,8 +15,8 @@ use coronet_ring::rpc::{ReplicaError, Reply};
 use coronet_ring::{Cycle, Epoch, Incarnation, NodeId, PartitionMap, PlacementTable, Topology};
 use coronet_server::node::{
     CollectionTask, ConnId, ConnKind, ControlMessage, CoordinatedRequest, CopiedPage, CoreId,
-    CoreMessage, IngestionResult, MemberView, NodeCore, NodeEnv, OutputState, PlacementView,
-    ShardConfig, ShardRequest, StoredCluster, store_cluster_view,
+    CoreMessage, IngestionResult, MemberView, NodeCore, OutputState, PlacementView, ShardConfig,
+    ShardRequest, StoredCluster, store_cluster_view,
 };
 use coronet_sim::{Sim, SimEnv};
 use coronet_sim_cluster::SimNodeEnv;
@@ -245,6 +245,8 @@ impl TestNode {
 
     /// Delivers queued messages once; returns whether there were any.
     pub fn deliver_messages(&self) -> bool {
+        // The shell does so at the end of each turn.
+        self.cores.iter().filter_map(NodeCore::shard).for_each(|shard| shard.flush_messages());
         let queued: Vec<_> = self.messages.borrow_mut().drain(..).collect();
         let any = !queued.is_empty();
         for (to, message) in queued {

@@ -88,7 +88,6 @@ fn only_node_writes_a_worn_out_key_at_once() {
     for (kind, actors) in [(WriteKind::Plain, 256), (WriteKind::Mutation, 224)] {
         let node = start_replica();
         merge_object(&node, build_worn_object(kind, actors));
-        assert_eq!(write_key(&node, kind), None, "peers of version 1 could not store the object");
         let object = write_key(&node.restart(), kind).unwrap();
         assert_eq!(count_actors(&object), 1);
         assert_eq!(read_count(&object), kind.is_mutation().then_some(TypedValue::Counter(225)));

@@ -341,7 +341,7 @@ mod tests {
     #[test]
     fn handshakes_have_version_6_and_batches_the_newest_common_one() {
         const VERSION_OFFSET: usize = 8;
-        for (dialing, accepting, common) in [(7, 6, 6), (6, 7, 6), (7, 7, 7), (7, 9, 7)] {
+        for (dialing, accepting, common) in [(8, 8, 8), (8, 9, 8), (9, 8, 8)] {
             let (mut here, mut there) = (new_links(7, 1), new_links(7, 2));
             (here.handshake.max_version, there.handshake.max_version) = (dialing, accepting);
             let (now, conn) = (Nanos(1), ConnId(1));

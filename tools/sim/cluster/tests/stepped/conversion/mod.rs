@@ -193,6 +193,7 @@ fn crash_at_each_event(name: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "simulates many histories"]
 fn crash_at_each_disk_operation_of_a_standalone_node_loses_nothing() {
     assert!(crash_at_each_event("node") > 200);
 }

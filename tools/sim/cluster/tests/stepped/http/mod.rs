@@ -43,7 +43,7 @@ fn extract_context(body: &str) -> &str {
 /// Returns status and body of the only response.
 fn send_request(conn: &Conn<'_>, request: String) -> (u16, String) {
     let mut responses = parse_responses(&conn.exchange_text(request));
-    assert_eq!(responses.len(), 1);
+    assert_eq!(responses.len(), 1, "{responses:?}");
     responses.remove(0)
 }
 
