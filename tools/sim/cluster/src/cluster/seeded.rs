@@ -155,7 +155,32 @@ fn choose_options(bug: Bug) -> Options {
         }
         Bug::WriteBackSkipped => Options { nodes: Some(3), ..with_faults(&[Fault::Partition]) },
         Bug::StuckReplicaAwaited => Options { nodes: Some(3), ..with_faults(&[Fault::StuckCore]) },
-        Bug::OldIncarnation | Bug::WalChecksumIgnored => with_faults(&[Fault::Power]),
+        Bug::OldIncarnation => with_faults(&[Fault::Power]),
+        Bug::WalChecksumIgnored => Options {
+            nodes: Some(1),
+            clients: Some(12),
+            millis: Some(20_000),
+            ..with_faults(&[Fault::Power])
+        },
+        // Keys are absent only at the start.
+        Bug::AbsentWithoutContext => Options {
+            nodes: Some(3),
+            clients: Some(12),
+            millis: Some(1_000),
+            ..with_faults(&[Fault::Slow])
+        },
+        // A power failure loses the hints, which would bring the missed writes.
+        Bug::RepairSkipped => Options {
+            nodes: Some(3),
+            millis: Some(5_000),
+            without_anti_entropy: true,
+            ..with_faults(&[Fault::Partition, Fault::Power])
+        },
+        Bug::RepairOneWay => Options {
+            nodes: Some(3),
+            millis: Some(6_000),
+            ..with_faults(&[Fault::Partition, Fault::Power])
+        },
         Bug::EmptyReplicaAnswers | Bug::RebuildCopiesNothing => Options {
             nodes: Some(3),
             clients: Some(2),
