@@ -305,15 +305,17 @@ mod tests {
             ("engine.wal_bytes", 3500),
             ("engine.flush_bytes", 2000),
             ("engine.manifest_bytes", 1000),
-            ("engine.gets", 10),
+            ("usage.client_bytes", 2000),
+            ("usage.gets", 10),
+            ("usage.table_probes", 15),
+            ("usage.table_bytes", 360),
+            ("usage.live_bytes", 300),
             ("engine.table_probes", 15),
             ("engine.filter_skips", 45),
             ("engine.scan_filter_skips", 9),
             ("engine.scan_filter_probes", 1),
             ("engine.cache_hits", 3),
             ("engine.cache_misses", 1),
-            ("engine.table_bytes", 360),
-            ("engine.last_level_bytes", 300),
             ("engine.write_stall_micros", 2500),
             ("engine.level0_written_bytes", 27),
             ("engine.level1_written_bytes", 30),
@@ -359,7 +361,7 @@ mod tests {
         let mut both = build_counters(&[("a", 1)]);
         both.add(&build_counters(&[("a", 2), ("b", 5)]));
         assert_eq!(both, build_counters(&[("a", 3), ("b", 5)]));
-        let idle = build_counters(&[("engine.user_bytes", 0)]);
+        let idle = build_counters(&[("engine.user_bytes", 0), ("usage.client_bytes", 0)]);
         let storage = Storage::between(&idle, &idle).unwrap();
         assert_eq!(storage.write_amplification, None);
         assert_eq!(storage.latency.len(), 0);

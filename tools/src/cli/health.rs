@@ -85,7 +85,7 @@ mod tests {
         let mut topology = build_topology();
         measure_health(&mut topology, [true; 3]);
         for (status, without_majority) in [
-            (r#"{"rebuilding": [3, 9]}"#, 2),
+            (r#"{"concerns": [], "rebuilding": [3, 9]}"#, 2),
             (r#"{"concerns": [{"kind": "rebuilding", "text": ""}]}"#, 64),
         ] {
             let reports = [status; 3].map(|status| serde_json::from_str(status).unwrap());

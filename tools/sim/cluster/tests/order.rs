@@ -149,7 +149,7 @@ fn plain_set_wins_against_the_conditional_one_that_has_missed_it() {
 #[test]
 fn single_replica_orders_plain_increments_with_transactions() {
     check_trap("N=1", Bug::LoneRoundHasSteps, |script| {
-        are_numbers_unique(script, ["INCR k", "MULTI\nINCR k\nEXEC"])
+        (0..10).all(|_| are_numbers_unique(script, ["INCR k", "MULTI\nINCR k\nEXEC"]))
     });
 }
 
@@ -160,7 +160,7 @@ fn keyspace_has_its_order_on_all_nodes_once_the_switch_is_acknowledged() {
         let slow_down = |factor| {
             (1..3).for_each(|to| script.world.peer_network.slow_down(0, to, factor));
         };
-        slow_down(2000);
+        slow_down(6000);
         let alter = script.send_keyspace(0, KeyspaceAction::Alter, "default", &LINEARIZABLE);
         assert_eq!(script.world.sim.block_on(alter).header.status, Status::Ok);
         slow_down(1);
