@@ -45,10 +45,15 @@ class Cluster:
         def is_committed() -> bool:
             return self._count_matches("cluster", RAISED_VIEW) > 0
 
-        return {
+        moments: dict[str, Callable[[], bool]] = {
             "an engine has a new file": lambda: bool(self._list_files() - self._old_files),
             "one node has pledged": lambda: self._count_matches("cluster", PLEDGED_VIEW) > 0,
             "all have pledged": lambda: self._count_matches("cluster", PLEDGED_VIEW) >= nodes,
+        }
+        # Release 57a38a05 had no topology log, and only all members together found one.
+        if nodes < len(NODES) and not any(self._sandbox.directory.glob("*/topology")):
+            return moments
+        return moments | {
             "a log has the raise": lambda: self._count_matches("topology", RAISE_ENTRY) > 0 or is_committed(),
             "a view has the raise": is_committed,
         }
