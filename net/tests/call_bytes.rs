@@ -35,7 +35,7 @@ use coronet_ring::{
     Actor, CausalContext, Conflicts, Cycle, Dot, Expiry, Hlc, KeyspaceId, NodeId, PartitionId,
 };
 
-use crate::fixed_bytes::pin_bytes;
+use crate::fixed_bytes::{pin_bytes, read_pinned_bytes};
 
 fn pin_message(name: &str, message: &PeerMessage) {
     assert_eq!(PeerMessage::decode(&pin_bytes(name, &encode(message))).as_ref(), Ok(message));
@@ -356,11 +356,13 @@ fn numbered_messages_have_fixed_bytes() {
     let mut operation = list_operations().into_iter().find(|it| it.0 == "write").unwrap().1;
     let mut write = operation.write.clone().unwrap();
     pin_reply("waiting", CallKind::Forward, Reply::Waiting);
-    let second =
-        Terms { awaits_all: true, spares_unseen: true, is_dated: true, ..Terms::default() };
+    let second = Terms { spares_unseen: true, is_dated: true, ..Terms::default() };
     write.terms = Terms { lifetime: Some(9), min_acks: 3, min_racks: 2, ..second };
     operation.write = Some(write);
-    pin_call("forward.terms", CallKind::Forward, Call::Forward(operation.into()));
+    // The sample sets the byte of the terms that no node reads.
+    let forward = wrap_request(Call::Forward(operation.into()));
+    assert_eq!(PeerMessage::decode(&read_pinned_bytes("call.forward.terms")), Ok(forward.clone()));
+    pin_message("call.forward.terms.2", &forward);
     let delete = ConditionalWrite::new(Condition::Always, Action::Delete);
     let mut step = BatchStep::new(delete, Some(Expiry(9)));
     step.is_relative = true;

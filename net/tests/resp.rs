@@ -6,10 +6,12 @@ use coronet_net::codec::{
     Cursor, ErrorReply, GetReplyWriter, KeyspaceAction, KeyspaceReply, ListEntry, ListPageWriter,
     PutReply, ReplySibling, Request,
 };
-use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, KeyOrder, ReadContext};
+use coronet_net::front_end::{
+    FrontEnd, FrontEndConfig, FrontEndProtocol, KeyOrder, ReadContext, Transactions,
+};
 use coronet_net::{
     ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, Quorum, ReplyHeader,
-    RequestFlags, RequestFrame, Status, TypedValue, fuzz,
+    RequestFlags, RequestFrame, Status, fuzz,
 };
 use coronet_ring::{Expiry, Hlc, KeyspaceId, PartitionMap, Token};
 use proptest::prelude::*;
@@ -65,8 +67,7 @@ impl Node {
     fn translate_input(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.input.extend_from_slice(bytes);
         let context = ReadContext { now: NOW * 1000, writes_are_ordered: self.writes_are_ordered };
-        let order =
-            self.refused_tokens.as_ref().map(|_| KeyOrder { w: Quorum::DEFAULT, is_total: false });
+        let order = self.refused_tokens.as_ref().map(|_| KeyOrder { w: Quorum::DEFAULT });
         while let used @ 1.. =
             self.front_end.read_ordered_requests(&self.input, context, &|_| order)
         {
@@ -276,7 +277,7 @@ fn times_to_live_are_kept_replaced_and_removed() {
 fn commands_of_a_refused_transaction_are_not_executed() {
     let mut node = Node::new();
     node.run_command("SET a 1");
-    node.front_end.require_atomic_transactions();
+    node.front_end.limit_transactions(Transactions::Atomic);
     for (commands, reason) in [
         ("multi,DEL a,MULTI,SET a 2,discard", "nested"),
         ("MULTI,DEL a,LPUSH a 1,DEL a,EXEC", "EXECABORT"),
@@ -321,15 +322,6 @@ fn pipeline_after_a_failed_select_leaves_the_previous_database() {
     let replies = node.send_bytes("SET a 1\r\nSELECT 1\r\nFLUSHDB\r\nSET b 1\r\n");
     assert!(replies.contains("-NOPERM") && replies.contains("keyspace create db1"), "{replies}");
     assert!(node.stored.keys().eq([b"a"]));
-}
-
-#[test]
-fn hset_of_a_counter_is_not_left_to_a_replica_that_may_lack_it() {
-    let mut node = Node::new();
-    let hash = TypedValue::Map([(b"count".to_vec(), TypedValue::Counter(5))].into());
-    node.stored.insert(b"typed".to_vec(), (hash.encode(), Expiry::NEVER));
-    // This node refuses the conditional write, and would panic at a mutation.
-    assert!(node.run_command("HSET typed other 1 count 100").starts_with("-ERR not supported"));
 }
 
 #[test]
@@ -509,20 +501,6 @@ fn later_write_waits_for_an_update_of_its_key() {
     }
 }
 
-/// The first replica is silent, and the next one finds that the key has changed.
-#[test]
-fn set_in_doubt_is_repeated_under_its_token_without_the_condition() {
-    let mut node = Node::new();
-    node.run_command("SET a 1");
-    node.failures = vec![ErrorCode::InDoubt];
-    assert_eq!(node.run_command("SET a 2 KEEPTTL"), "+OK\r\n");
-    assert_eq!(node.run_command("GET a"), "$1\r\n2\r\n");
-    let [_, (token, _), repeated] = node.puts[..] else { panic!("{:?}", node.puts) };
-    assert_eq!(repeated.0, token);
-    assert!(repeated.1.contains(RequestFlags::GIVEN_TOKEN));
-    assert!(!repeated.1.contains(RequestFlags::IF_UNCHANGED));
-}
-
 #[test]
 fn command_on_several_keys_is_not_applied_only_if_all_are_refused() {
     use ErrorCode::{Busy, InDoubt};
@@ -542,13 +520,11 @@ fn command_on_several_keys_is_not_applied_only_if_all_are_refused() {
 }
 
 #[test]
-fn set_stays_in_doubt_if_its_repetition_fails() {
-    for second in [ErrorCode::InDoubt, ErrorCode::NotEnoughReplicas, ErrorCode::Busy] {
-        let mut node = Node::new();
-        node.failures = vec![second, ErrorCode::InDoubt];
-        assert!(node.run_command("SET a 2 KEEPTTL").starts_with("-ERR in doubt"));
-        assert_eq!(node.puts.len(), 2);
-    }
+fn set_that_keeps_the_expiry_is_not_repeated_after_a_doubt() {
+    let mut node = Node::new();
+    node.failures = vec![ErrorCode::InDoubt];
+    assert!(node.run_command("SET a 2 KEEPTTL").starts_with("-ERR in doubt"));
+    assert_eq!(node.puts.len(), 1);
 }
 
 #[test]

@@ -99,9 +99,6 @@ flag_set! {
         /// [`ConditionalWrite`](coronet_ring::consensus::ConditionalWrite) as its value, and gets a
         /// [`ConditionalReply`](crate::codec::ConditionalReply).
         LINEARIZABLE = 10,
-        /// A GET decides how its client writes, so it must find what that write will overlap. Only
-        /// for nodes that understand `LINEARIZABLE`.
-        BEFORE_WRITE = 11,
         /// A [`Selection`](coronet_ring::data_types::Selection) follows the key of a GET. The reply
         /// may lack all other members or fields.
         SELECTION = 12,

@@ -87,14 +87,22 @@ pub struct ReadContext {
     pub writes_are_ordered: bool,
 }
 
-/// Which Redis commands of a keyspace take effect in one order with its conditional writes: at least
-/// deletions and changes of expiry, which become such writes.
+/// The node gives all Redis commands on a key of this keyspace one order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyOrder {
-    /// W of the keyspace, which those commands retain.
+    /// W of the keyspace, for the commands that become conditional writes without asking for it.
     pub w: Quorum,
-    /// The node orders all other requests, too, so no command has to read before it writes.
-    pub is_total: bool,
+}
+
+/// Which Redis transactions run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Transactions {
+    /// Only those on one key.
+    Atomic,
+    /// Also those that a client may send again after a part has been applied.
+    #[default]
+    Repeatable,
+    All,
 }
 
 /// Returns `None` for a keyspace whose commands must succeed without a majority.
@@ -179,10 +187,9 @@ impl FrontEnd {
         }
     }
 
-    /// Refuses the Redis transactions that name several keys.
-    pub fn require_atomic_transactions(&mut self) {
+    pub fn limit_transactions(&mut self, transactions: Transactions) {
         if let Connection::Resp(resp) = &mut self.connection {
-            resp.needs_atomic_transactions = true;
+            resp.transactions = transactions;
         }
     }
 

@@ -169,7 +169,9 @@ impl Trial<'_> {
         if is_dated && attempt.is_late_after(current.latest_hlc()) {
             return Err(ChangeError::TooOld);
         }
-        if request.action == Action::Delete && subject.is_absent() && write.repetition.is_none() {
+        // Beside plain writes, the tombstone also stops those that are late or on a fallback replica.
+        let needs_trace = write.repetition.is_some() || self.is_beside_plain_writes();
+        if request.action == Action::Delete && subject.is_absent() && !needs_trace {
             let nothing = subject.skip_write();
             return Ok(Decision::without_change(Ok(self.build_verdict(Some(nothing)))));
         }
@@ -193,6 +195,10 @@ impl Trial<'_> {
         Ok(Decision { result, object: Some(object), is_reservation })
     }
 
+    fn is_beside_plain_writes(&self) -> bool {
+        self.write.plain_rules.is_some() && !self.write.terms.is_linearizable
+    }
+
     /// The object does not remember what an earlier attempt has replaced, or a script has returned.
     fn repeat_verdict(
         &self,
@@ -201,6 +207,8 @@ impl Trial<'_> {
     ) -> Result<Decision, ChangeError> {
         let applied = match self.request.action {
             _ if self.request.returns_previous => None,
+            // A plain attempt may have missed what is left. Only a plain repetition can tell.
+            Action::Delete if self.is_beside_plain_writes() && !subject.is_absent() => None,
             Action::Script(_) => None,
             Action::Put(_) | Action::Delete | Action::Touch | Action::Import(_) => Some(earlier),
             // Only its receipt has the result of a mutation.

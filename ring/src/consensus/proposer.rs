@@ -359,7 +359,18 @@ impl Proposer {
             Progress::Failed => {
                 let (votes, rival_time) = (round.votes(), round.estimate_rival_time(world.now));
                 self.error = Some(votes.to_error());
-                if let Some(leader) = self.bypassed_leader {
+                if votes.has_full_disk()
+                    && !self.task.has_met_full_disk
+                    && !seeded(Bug::FullDiskBlocksLeaf)
+                {
+                    // A read or a deletion must not fail for the sake of another write.
+                    self.task.has_met_full_disk = true;
+                    self.release_riders(|task, place| match task.has_proposed(place) {
+                        true => Fate::InDoubt,
+                        false => Fate::Undecided,
+                    });
+                    self.pause(Phase::Paused, world, effects);
+                } else if let Some(leader) = self.bypassed_leader {
                     self.end_shortcut(leader, world, effects);
                 } else if votes.iter().any(is_transient)
                     && votes.has_majority(|vote| vote.is_hopeful() || is_transient(vote))

@@ -1,5 +1,6 @@
 //! One round with one ballot: prepare, accept, commit.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coronet_probe::{Bug, seeded};
@@ -16,7 +17,7 @@ use crate::quorum::ReplicaSet;
 use crate::rpc::operation::Results;
 use crate::rpc::register::{Ballot, Content, Register};
 use crate::rpc::step::Step;
-use crate::rpc::{Call, Reply};
+use crate::rpc::{Call, ReplicaError, Reply};
 use crate::{Actor, Cycle, Dot, Micros, NodeId, ObjectError};
 
 /// How long a majority waits for the other promises, if these can save a step.
@@ -39,6 +40,8 @@ const ADVANCING_TIME: Micros = 1_000_000;
 pub(super) const MAX_CONGESTION_TIME: Micros = 3_000_000;
 /// Forwarded operations from this size on fill a link for as long. Smaller ones are admitted by their number.
 const MIN_LARGE_FORWARD_BYTES: usize = 32 << 10;
+/// A disk counts as full for this long after its replica has refused a step.
+const FULL_DISK_TIME: Micros = 60_000_000;
 
 /// Shared by the proposers of a core. The dots of a round have this actor, and count from its ballot.
 /// The actor of a replica would not do: its next plain write would cover a pending proposal.
@@ -57,6 +60,8 @@ pub struct Ballots {
     backlog_until: Micros,
     /// Moving average over about 16 promises of other nodes.
     promise_time: Micros,
+    /// Until when the disks of these nodes count as full.
+    full_until: BTreeMap<NodeId, Micros>,
     interpreter: Option<Arc<dyn Interpreter>>,
 }
 
@@ -73,6 +78,7 @@ impl Ballots {
             forwarding_until: 0,
             backlog_until: 0,
             promise_time: 0,
+            full_until: BTreeMap::new(),
             interpreter: None,
         }
     }
@@ -175,6 +181,9 @@ enum Stage {
     OwnAccept {
         until: Micros,
     },
+    /// The majority needs a replica whose disk was full. Those accept first, so that their refusal
+    /// leaves no proposal behind.
+    WaryAccept,
     Accept {
         was_stored: bool,
     },
@@ -242,7 +251,7 @@ impl Round {
             Stage::NarrowPrepare { until }
             | Stage::NarrowAccept { until }
             | Stage::OwnAccept { until } => Some(until),
-            Stage::Accept { .. } | Stage::Commit { .. } => None,
+            Stage::WaryAccept | Stage::Accept { .. } | Stage::Commit { .. } => None,
         }
     }
 
@@ -283,6 +292,9 @@ impl Round {
             _ => (Vote::Lost, 0),
         };
         ballots.observe(highest);
+        if vote == Vote::Refused(ReplicaError::DiskFull) && !seeded(Bug::FullDiskBlocksLeaf) {
+            ballots.full_until.insert(from, world.now + FULL_DISK_TIME);
+        }
         if vote.is_granted() && from != world.me {
             ballots.record_progress(world.now);
             if let Some(promise) = vote.promise() {
@@ -318,6 +330,15 @@ impl Round {
             self.stage = Stage::Commit { object: Some(object) };
             return Progress::Waiting;
         }
+        if matches!(self.stage, Stage::WaryAccept) {
+            if self.votes.iter().any(Vote::is_granted) {
+                self.stage = Stage::Accept { was_stored: true };
+                self.votes.ask_all(&build_store(&self.register, None), effects);
+            }
+            if self.votes.has_pending() {
+                return Progress::Waiting;
+            }
+        }
         if let Stage::Commit { object } = &self.stage {
             let build_commit = || build_store(&self.register, object.as_deref());
             self.votes.ask_accepted(build_commit, effects);
@@ -339,8 +360,19 @@ impl Round {
         if !self.votes.has_majority(Vote::is_hopeful)
             || self.outbid_until.is_some_and(|until| world.now >= until)
         {
-            let is_first_store =
-                matches!(self.stage, Stage::Accept { was_stored: false }) || self.is_alone();
+            let is_first_store = self.is_alone()
+                || matches!(self.stage, Stage::WaryAccept | Stage::Accept { was_stored: false });
+            // The last refusal tells "not applied" from "in doubt".
+            let can_be_unstored =
+                self.votes.has_pending() && !self.votes.iter().any(Vote::is_granted);
+            if is_first_store
+                && can_be_unstored
+                && self.votes.has_full_disk()
+                && !is_outbid
+                && !seeded(Bug::LastRefusalNotAwaited)
+            {
+                return Progress::Waiting;
+            }
             if is_first_store && !self.votes.can_have_stored() {
                 task.proposed.retain(|proposal| proposal.ballot != self.register.ballot);
             }
@@ -356,12 +388,13 @@ impl Round {
             Stage::NarrowPrepare { .. } | Stage::Prepare { .. } => {
                 self.propose(task, world, effects).unwrap_or(Progress::Failed)
             }
-            Stage::NarrowAccept { .. } | Stage::OwnAccept { .. } | Stage::Accept { .. } => {
-                match self.take_proposal() {
-                    Some(object) => self.commit(Some(object), effects),
-                    None => Progress::Failed,
-                }
-            }
+            Stage::NarrowAccept { .. }
+            | Stage::OwnAccept { .. }
+            | Stage::WaryAccept
+            | Stage::Accept { .. } => match self.take_proposal() {
+                Some(object) => self.commit(Some(object), effects),
+                None => Progress::Failed,
+            },
             Stage::Commit { .. } => std::mem::replace(&mut self.result, Progress::Waiting),
         }
     }
@@ -384,6 +417,21 @@ impl Round {
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) -> Result<Progress, ObjectError> {
+        let terms = task.terms();
+        // A write to more than a majority replaces what any of those replicas has.
+        let is_short =
+            !terms.is_linearizable && self.votes.summarize().acknowledgments < terms.min_acks;
+        if (is_short || task.has_met_full_disk) && self.votes.has_pending() {
+            return Ok(Progress::Waiting);
+        }
+        // Any majority will do. One that agrees has nothing to finish, which would need room.
+        if task.has_met_full_disk {
+            self.votes.retain_alike(|it, model| {
+                it.register.ballot == model.register.ballot
+                    && it.register.content == Content::Committed
+            });
+            self.votes.retain_alike(|it, model| it.copy == model.copy);
+        }
         let Some(survey) = Survey::new(&self.votes) else { return Ok(Progress::Waiting) };
         let is_settled = survey.is_settled();
         if !is_settled && survey.latest().key != self.register.key {
@@ -393,15 +441,7 @@ impl Round {
         if survey.has_outdated_proposal(self.cycle) && !survey.is_complete() {
             return Ok(if can_become_complete { Progress::Waiting } else { Progress::Failed });
         }
-        let terms = task.terms();
         let is_own = self.register.key == task.key && !task.is_settling;
-        if is_own && task.is_awaiting_all() && self.votes.has_pending() {
-            let until = self.next_tick().unwrap_or(self.compute_late_time(world.now));
-            if world.now < until {
-                self.stage = Stage::Prepare { stragglers_until: Some(until) };
-                return Ok(Progress::Waiting);
-            }
-        }
         let (current, cycle) = survey.find_current(self.cycle)?;
         self.register.refusals.clone_from(&survey.latest().refusals);
         let reading = world.ballots.clock.map(|clock| clock.read(world.now)).unwrap_or_default();
@@ -469,7 +509,11 @@ impl Round {
         let request = build_store(&self.register, None);
         let is_small = self.register.estimate_bytes() <= MAX_NARROW_BYTES;
         let until = self.compute_late_time(world.now);
-        if is_small && can_commit_early && self.votes.can_accept_alone(world.me) {
+        let full_until = &world.ballots.full_until;
+        let is_full = |node| full_until.get(&node).is_some_and(|until| world.now < *until);
+        if !full_until.is_empty() && self.votes.ask_if_needed(is_full, &request, effects) {
+            self.stage = Stage::WaryAccept;
+        } else if is_small && can_commit_early && self.votes.can_accept_alone(world.me) {
             self.stage = Stage::OwnAccept { until };
             self.votes.ask_only(world.me, request, effects);
         } else if is_small && self.votes.has_spare() {

@@ -44,6 +44,8 @@ pub(super) struct Task {
     /// A majority has committed the reservation for an extension.
     pub has_reserved: bool,
     pub has_prepared: bool,
+    /// A round has failed at a full disk, perhaps only for the sake of another write.
+    pub has_met_full_disk: bool,
 }
 
 impl Task {
@@ -57,6 +59,7 @@ impl Task {
             is_settling: false,
             has_reserved: false,
             has_prepared: false,
+            has_met_full_disk: false,
         }
     }
 
@@ -109,10 +112,6 @@ impl Task {
             operation.terms().is_linearizable
                 && operation.write.as_ref().is_some_and(|write| write.plain_rules.is_some())
         })
-    }
-
-    pub(super) fn is_awaiting_all(&self) -> bool {
-        self.list_operations().any(|operation| operation.terms().awaits_all)
     }
 
     /// Those of the own operation. One that asks for more than a majority has no riders.

@@ -97,6 +97,42 @@ impl Votes {
         effects.push(Effect::Send { to: node, request });
     }
 
+    /// Begins a step with these replicas, if the other reachable ones are no majority.
+    pub(super) fn ask_if_needed(
+        &mut self,
+        is_chosen: impl Fn(NodeId) -> bool,
+        request: &Call,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let is_asked = |peer: &Peer| peer.alive && is_chosen(peer.node);
+        let is_other = |voter: &Voter| voter.peer.alive && !is_asked(&voter.peer);
+        if !self.0.iter().any(|it| is_asked(&it.peer))
+            || self.find_missing_voters(is_other).is_none()
+        {
+            return false;
+        }
+        for voter in &mut self.0 {
+            voter.vote = Vote::Unasked;
+            if is_asked(&voter.peer) {
+                voter.vote = Vote::Pending;
+                effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
+            }
+        }
+        true
+    }
+
+    /// If a majority of the promises is alike, disregards the others, as if they were lost.
+    pub(super) fn retain_alike(&mut self, is_alike: impl Fn(&Promise, &Promise) -> bool) {
+        let is_like =
+            |model: &Promise, vote: &Vote| vote.promise().is_some_and(|it| is_alike(it, model));
+        let has_majority = |model: &&Promise| self.has_majority(|vote| is_like(model, vote));
+        let Some(model) = self.iter().filter_map(Vote::promise).find(has_majority) else { return };
+        let retained: Vec<bool> = self.iter().map(|vote| is_like(model, vote)).collect();
+        for (voter, _) in self.0.iter_mut().zip(retained).filter(|(_, is_retained)| !is_retained) {
+            voter.vote = Vote::Unasked;
+        }
+    }
+
     /// Begins a step with the replicas other than the one that has accepted.
     pub(super) fn ask_others(&mut self, request: &Call, effects: &mut Vec<Effect>) {
         for voter in &mut self.0 {
@@ -170,6 +206,10 @@ impl Votes {
         has_nodes(0) && has_nodes(1) && self.summarize().racks >= racks
     }
 
+    pub(super) fn has_full_disk(&self) -> bool {
+        self.iter().any(|vote| *vote == Vote::Refused(ReplicaError::DiskFull))
+    }
+
     pub(super) fn can_have_stored(&self) -> bool {
         self.iter().any(|vote| vote.is_hopeful() || *vote == Vote::Lost)
     }
@@ -180,9 +220,13 @@ impl Votes {
 
     /// The counted and the required votes of a set without a majority.
     fn find_shortage(&self, counts: impl Fn(&Vote) -> bool) -> Option<(u8, u8)> {
+        self.find_missing_voters(|voter| counts(&voter.vote))
+    }
+
+    fn find_missing_voters(&self, counts: impl Fn(&Voter) -> bool) -> Option<(u8, u8)> {
         let mut tallies = [(0, 0); 2];
         for voter in &self.0 {
-            let is_counted = counts(&voter.vote);
+            let is_counted = counts(voter);
             for ((counted, size), is_member) in tallies.iter_mut().zip(voter.sets) {
                 *counted += usize::from(is_member && is_counted);
                 *size += usize::from(is_member);
@@ -199,7 +243,7 @@ impl Votes {
         // Clients give up at a full disk, but another coordinator may reach enough other replicas.
         let is_cut_off = !self.has_majority(Vote::is_hopeful)
             && self.has_majority(|it| it.is_hopeful() || matches!(it, Vote::Unasked | Vote::Lost));
-        if !is_cut_off && self.iter().any(|vote| *vote == Vote::Refused(ReplicaError::DiskFull)) {
+        if !is_cut_off && self.has_full_disk() {
             return CoordinationError::Refused(ReplicaError::DiskFull);
         }
         let shortage =
@@ -209,9 +253,15 @@ impl Votes {
         CoordinationError::Unavailable { alive, required }
     }
 
+    /// During a move, of the set with fewer votes.
     pub(super) fn summarize(&self) -> AckSummary {
-        let granted = self.0.iter().filter(|voter| voter.vote.is_granted());
-        AckSummary::count(granted.map(|voter| (voter.peer, false)))
+        let count = |set: usize| {
+            let granted = self.0.iter().filter(|voter| voter.sets[set] && voter.vote.is_granted());
+            AckSummary::count(granted.map(|voter| (voter.peer, false)))
+        };
+        let serving = count(0);
+        let moving = self.0.iter().any(|voter| voter.sets[1]).then(|| count(1));
+        moving.filter(|it| it.acknowledgments < serving.acknowledgments).unwrap_or(serving)
     }
 
     pub(super) fn list_missing(&self) -> impl Iterator<Item = NodeId> {

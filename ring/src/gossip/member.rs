@@ -78,7 +78,7 @@ pub struct Member {
     pub topology: u64,
     /// The latest stage of the topology, by the version that began it, for which the node has
     /// deleted its leftovers or, while settling, stored the stage and, if it leaves, delivered its
-    /// hints.
+    /// hints. An initial node that has served before, as a standalone one, starts with 1.
     pub cleaned: u64,
 }
 

@@ -158,6 +158,18 @@ impl Gossip {
         self.topology.as_ref().map(Topology::table)
     }
 
+    /// Whether another initial node has data from before the first placement, which nothing moves.
+    /// Such a node refuses a cluster in which it would not be a replica of all keys.
+    pub fn can_lack_earlier_data(&self) -> bool {
+        let has_served = |node: &PlacedNode| {
+            node.id != self.me && self.member(node.id).is_none_or(|member| member.cleaned > 0)
+        };
+        self.table().is_some_and(|table| {
+            table.nodes().len() <= table.max_replicas().into()
+                && table.nodes().iter().any(has_served)
+        })
+    }
+
     /// Changes this node's own entry.
     pub fn update_self(&mut self, change: impl FnOnce(&mut Member)) {
         if let Some(me) = self.members.get_mut(&self.me) {

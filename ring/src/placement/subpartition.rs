@@ -53,6 +53,10 @@ impl Subpartition {
             >> (MAX_SPLITS - splits)
     }
 
+    pub fn first_leaf(self) -> u8 {
+        self.first_leaf
+    }
+
     pub fn splits(self) -> u8 {
         self.splits
     }

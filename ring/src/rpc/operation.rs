@@ -51,9 +51,6 @@ pub struct Terms {
     pub lifetime: Option<u64>,
     /// All writes of the key are rounds.
     pub is_linearizable: bool,
-    /// The round waits a moment for all promises. A plain write that it misses is then later by the
-    /// clock of its issuing replica, and wins for a client that sees only the newest sibling.
-    pub awaits_all: bool,
     /// The write supersedes only what its context covers.
     pub spares_unseen: bool,
     /// Like a plain write, it is refused if it is late and the key has been written meanwhile.
@@ -129,20 +126,18 @@ impl Terms {
     }
 
     pub fn write(self, into: &mut Vec<u8>) {
-        let Terms { is_linearizable, awaits_all, spares_unseen, is_dated, is_restore, .. } = self;
-        into.extend(
-            [is_linearizable, awaits_all, spares_unseen, is_dated, is_restore].map(u8::from),
-        );
+        let Terms { is_linearizable, spares_unseen, is_dated, is_restore, .. } = self;
+        // The second byte is unused.
+        into.extend([is_linearizable, false, spares_unseen, is_dated, is_restore].map(u8::from));
         into.extend([self.can_share.into(), self.min_acks, self.min_racks]);
         write_optional(self.lifetime, into);
     }
 
     pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let [is_linearizable, awaits_all, spares_unseen, is_dated, is_restore] =
+        let [is_linearizable, _, spares_unseen, is_dated, is_restore] =
             reader.array()?.map(|flag| flag != 0);
         Some(Terms {
             is_linearizable,
-            awaits_all,
             spares_unseen,
             is_dated,
             is_restore,

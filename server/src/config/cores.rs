@@ -63,7 +63,7 @@ impl Config {
     }
 
     fn is_data_open(&self) -> bool {
-        self.data_cores == DataCores::All && !self.overrides.contains_key(DATA)
+        self.data_cores == DataCores::All && !self.is_chosen(DATA)
     }
 
     /// Chooses the numbers of cores, and puts them on the first CPUs.
@@ -74,7 +74,7 @@ impl Config {
     ) -> Result<(), ConfigError> {
         let is_control_open = self.cluster.is_clustered()
             && self.control_cores == ControlCores::Shared(1)
-            && !self.overrides.contains_key(CONTROL);
+            && !self.is_chosen(CONTROL);
         let mut spare_cpus: &[usize] = &[];
         if self.is_data_open() {
             let wanted = if is_control_open { count_control_cpus(resources.granted()) } else { 0 };

@@ -5,7 +5,7 @@ use coronet_ring::rpc::Durability;
 use toml::Value;
 
 use super::names::find_setting;
-use super::setting::Setting;
+use super::setting::{AUTO, Setting};
 use super::settings::SETTINGS;
 use super::{Config, ConfigError, retired};
 use crate::node::LiveSettings;
@@ -32,15 +32,26 @@ impl Config {
             return Ok(());
         }
         let setting = find_setting(name, source)?;
-        (setting.set)(self, value).map_err(|expected| ConfigError::Invalid {
-            origin: source.to_owned(),
-            name: name.to_owned(),
-            expected,
-            found: setting.format_value(value),
+        let base = setting.base.filter(|_| value.as_str() == Some(AUTO)).map(Value::from);
+        (setting.set)(self, base.as_ref().unwrap_or(value)).map_err(|expected| {
+            ConfigError::Invalid {
+                origin: source.to_owned(),
+                name: name.to_owned(),
+                expected,
+                found: setting.format_value(value),
+            }
         })?;
         let value = setting.format_value(value);
         self.overrides.insert(setting.name, Override { value, source: source.to_owned() });
         Ok(())
+    }
+
+    /// Whether the setting has been given another value than its default.
+    pub(crate) fn is_chosen(&self, name: &str) -> bool {
+        let is_default = |value| {
+            SETTINGS.iter().any(|it| it.name == name && it.has_default && it.sample == value)
+        };
+        self.overrides.get(name).is_some_and(|given| !is_default(given.value.as_str()))
     }
 
     /// Changes a live setting. An error leaves all settings as they were.
@@ -80,7 +91,8 @@ impl Config {
 
     fn describe_setting(&self, setting: &Setting) -> SettingStatus {
         let given = self.overrides.get(setting.name);
-        let default = setting.has_default.then(|| setting.sample.to_owned());
+        let default =
+            setting.has_default.then(|| setting.base.unwrap_or(setting.sample).to_owned());
         SettingStatus {
             name: setting.name.to_owned(),
             value: given.map(|given| given.value.clone()).or(default),

@@ -50,7 +50,7 @@ fn wrap_comment(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::config::{Config, Resources};
 
     fn load_config(text: &str) -> Config {
         let mut config = Config::default();
@@ -69,6 +69,26 @@ mod tests {
             let config =
                 load_config(&file.replace(&format!("\n#{name} ="), &format!("\n{name} =")));
             assert_eq!(config == Config::default(), setting.has_default, "{name}");
+        }
+    }
+
+    #[test]
+    fn setting_that_is_given_its_default_changes_nothing_on_any_machine() {
+        let large = Resources::with_cpus(16);
+        let small = Resources { memory_bytes: 1 << 30, open_files: 8192, ..large.clone() };
+        for setting in SETTINGS.iter().filter(|setting| setting.has_default) {
+            let line = format!("{} = {}", setting.name, parse_sample(setting));
+            for resources in [&small, &large] {
+                let [with, without] = [line.as_str(), ""].map(|text| {
+                    let mut config = Config::for_cluster_node();
+                    config.apply_file("example", text).unwrap();
+                    assert!(!config.is_chosen(setting.name), "{line}");
+                    config.fit_to(resources).unwrap();
+                    config.overrides.clear();
+                    config
+                });
+                assert_eq!(with, without, "{line}");
+            }
         }
     }
 }

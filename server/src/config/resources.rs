@@ -111,7 +111,7 @@ impl Config {
     }
 
     fn set_default(&mut self, name: &str, value: String, source: &str) -> Result<(), ConfigError> {
-        if self.overrides.contains_key(name) {
+        if self.is_chosen(name) {
             return Ok(());
         }
         self.set(name, &Value::String(value), source)

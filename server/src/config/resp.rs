@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use coronet_net::front_end::Transactions;
 use coronet_net::front_end::view::{Endpoint, Figures, NodeView};
 use coronet_ring::NodeId;
 use coronet_ring::rpc::RespAddress;
@@ -18,6 +19,8 @@ pub struct RespConfig {
     pub address: Option<SocketAddr>,
     /// `resp.advertise_address`
     pub advertise_address: Option<PeerAddress>,
+    /// `resp.consistency`
+    pub is_available: bool,
     /// `resp.databases`
     pub has_linearizable_databases: bool,
     /// `resp.scripts`
@@ -25,7 +28,7 @@ pub struct RespConfig {
     /// `resp.discovery`
     pub has_discovery: bool,
     /// `resp.transactions`
-    pub needs_atomic_transactions: bool,
+    pub transactions: Transactions,
 }
 
 impl Default for RespConfig {
@@ -33,10 +36,11 @@ impl Default for RespConfig {
         RespConfig {
             address: None,
             advertise_address: None,
+            is_available: false,
             has_linearizable_databases: false,
             has_scripts: true,
             has_discovery: true,
-            needs_atomic_transactions: false,
+            transactions: Transactions::default(),
         }
     }
 }
@@ -53,11 +57,29 @@ fn set_choice(
     Ok(())
 }
 
-pub(super) const TRANSACTIONS: Setting = Setting::new("resp.transactions", |config, value| {
-    set_choice(&mut config.resp.needs_atomic_transactions, value, ["all", "atomic"], "atomic")
+pub(super) const CONSISTENCY: Setting = Setting::new("resp.consistency", |config, value| {
+    set_choice(&mut config.resp.is_available, value, ["ordered", "available"], "available")
 })
-.default("all")
-.help("Which Redis transactions run: all, or only the atomic ones, which name one key.");
+.default("ordered")
+.help(
+    "ordered gives the Redis commands on a key one order, and needs a majority of its replicas. \
+     With available they are plain requests: faster, but INCR can repeat a number.",
+);
+
+pub(super) const TRANSACTIONS: Setting = Setting::new("resp.transactions", |config, value| {
+    config.resp.transactions = match value.as_str() {
+        Some("atomic") => Transactions::Atomic,
+        Some("repeatable") => Transactions::Repeatable,
+        Some("all") => Transactions::All,
+        _ => return Err(r#"must be "atomic", "repeatable" or "all""#.to_owned()),
+    };
+    Ok(())
+})
+.default("repeatable")
+.help(
+    "Which Redis transactions run: only the atomic ones, which name one key; also those that are \
+     repeatable after a failure; or all.",
+);
 
 pub(super) const DATABASES: Setting = Setting::new("resp.databases", |config, value| {
     set_choice(
@@ -126,7 +148,8 @@ fn derive_address(config: &Config, listening: SocketAddr) -> RespAddress {
 
 pub(crate) fn derive_settings(config: &Config) -> RespSettings {
     RespSettings {
-        has_chosen_mode: config.overrides.contains_key("cluster.quorum_mode"),
+        is_available: config.resp.is_available,
+        transactions: config.resp.transactions,
         has_linearizable_databases: config.resp.has_linearizable_databases,
     }
 }

@@ -7,6 +7,9 @@ use super::Config;
 /// Shown instead of a secret.
 const HIDDEN: &str = "(hidden)";
 
+/// The default of a setting whose value the node chooses.
+pub(super) const AUTO: &str = "auto";
+
 /// Stores a value in its field or returns what is expected.
 type Setter = fn(&mut Config, &Value) -> Result<(), String>;
 
@@ -18,6 +21,8 @@ pub(super) struct Setting {
     pub sample: &'static str,
     /// `sample` applies unless the operator gives another value.
     pub has_default: bool,
+    /// The value from which the node starts to choose, if the default is [`AUTO`].
+    pub base: Option<&'static str>,
     pub is_live: bool,
     is_secret: bool,
 }
@@ -30,6 +35,7 @@ impl Setting {
             help: "",
             sample: "",
             has_default: false,
+            base: None,
             is_live: false,
             is_secret: false,
         }
@@ -38,6 +44,11 @@ impl Setting {
     /// A test checks that `sample` agrees with [`Config::default`].
     pub const fn default(self, sample: &'static str) -> Self {
         Setting { sample, has_default: true, ..self }
+    }
+
+    /// For a default that depends on the machine or on the clients.
+    pub const fn auto(self, base: &'static str) -> Self {
+        Setting { base: Some(base), ..self.default(AUTO) }
     }
 
     /// Sets the sample value of a setting that is unset by default.

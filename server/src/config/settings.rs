@@ -53,15 +53,15 @@ pub(super) const SETTINGS: &[Setting] = &[
         .example("/etc/coronet/users.toml")
         .help("Users and their rights, from `coronet user`. The file reloads when it changes."),
     Setting::new("cores.data", |c, v| set_field(&mut c.data_cores, read_data_cores(v)))
-        .default("all")
-        .help("Number of data cores, or CPUs as in 0-3,6. Unless it is set, a data directory keeps \
+        .auto("all")
+        .help("Number of data cores, all, or CPUs as in 0-3,6. With auto, a data directory keeps \
                its data cores, and a new one gets the CPUs that control cores, interrupts, TLS and \
                a CPU quota leave."),
     Setting::new("cores.control", |c, v| set_field(&mut c.control_cores, read_control_cores(v)))
-        .default("shared")
+        .auto("shared")
         .help("CPUs of the control cores as in 6-7, or shared:N to run N of them on data cores. \
-               Unless this or cores.data is set, a new cluster node with 4 CPUs or more gives them \
-               a quarter."),
+               auto is shared, but if cores.data is auto, too, a new cluster node with 4 CPUs or \
+               more gives them a quarter."),
     Setting::new("cluster.name",
         |c, v| set_field(&mut c.cluster.name, read_text(v).map(str::to_owned)))
         .default("coronet")
@@ -103,8 +103,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("cluster.quorum_mode",
         |c, v| set_field(&mut c.cluster.quorum_mode, cluster::read_quorum_mode(v)))
         .default("sloppy").live()
-        .help("For requests that do not choose: sloppy counts fallback replicas, strict does not. \
-               While this is not set, Redis clients get strict quorums."),
+        .help("For requests that do not choose: sloppy counts fallback replicas, strict does not."),
     Setting::new("cluster.repair_rate",
         |c, v| set_field(&mut c.cluster.repair_rate, read_rate(v, 0)))
         .default("16 MiB").live()
@@ -152,9 +151,9 @@ pub(super) const SETTINGS: &[Setting] = &[
                default is 1/8 of the available memory."),
     Setting::new("memory.memtable",
         |c, v| set_field(&mut c.memtable_bytes, read_size_within(v, 1 << 20, 4 << 30)))
-        .default("64 MiB")
-        .help("Size at which a memtable is flushed. A data core holds up to 4 times this; the \
-               default is lower with less than 1 GiB of memory per core."),
+        .auto("64 MiB")
+        .help("Size at which a memtable is flushed. A data core holds up to 4 times this. auto is \
+               64 MiB, and lower with less than 1 GiB of memory per core."),
     Setting::new("write.durability", |c, v| set_field(&mut c.buffered_by_default, read_buffered(v)))
         .default("durable").live()
         .help("For writes that do not choose: durable waits for the disk, buffered does not."),
@@ -185,8 +184,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         .help("Unsent replies of a connection above which its further requests wait."),
     Setting::new("limits.connections",
         |c, v| set_field(&mut c.max_connections, read_count(v, 1, 1_000_000)))
-        .default("12000")
-        .help("Client connections of the node. A low limit of open files lowers the default."),
+        .auto("12000")
+        .help("Client connections of the node. auto is 12000, or what the limit of open files allows."),
     Setting::new("limits.idle_timeout", |c, v| set_field(&mut c.idle_timeout, read_duration(v)))
         .default("0 s")
         .help("Closes connections without requests after this time; 0 never does."),
@@ -201,9 +200,10 @@ pub(super) const SETTINGS: &[Setting] = &[
         .example("/var/log/coronet/coronet.log")
         .help("Log to this file instead of standard error. SIGHUP reopens it."),
     Setting::new("shutdown.delay", |c, v| set_field(&mut c.shutdown_delay, read_duration(v)))
-        .default("10 s")
-        .help("How long a node behind a load balancer still serves after SIGTERM. Unless you set \
-               it, a node with Redis cluster clients takes 70 s."),
+        .auto("10 s")
+        .help("How long a node behind a load balancer still serves after SIGTERM. auto is 10 s, \
+               or 70 s on a node with Redis cluster clients."),
+    super::resp::CONSISTENCY,
     super::resp::DATABASES,
     super::resp::SCRIPTS,
     super::resp::DISCOVERY,

@@ -40,8 +40,8 @@ impl Drain {
         let in_flight = (0..executors).map(|_| AtomicUsize::new(1)).collect();
         let has_commands = (0..executors).map(|_| AtomicBool::new(true)).collect();
         let delay = config.shutdown_delay;
-        let is_chosen = config.overrides.contains_key("shutdown.delay")
-            || delay != Config::default().shutdown_delay;
+        let is_chosen =
+            config.is_chosen("shutdown.delay") || delay != Config::default().shutdown_delay;
         Drain {
             delay,
             hand_over_delay: if is_chosen { delay } else { HAND_OVER_DELAY },

@@ -438,7 +438,6 @@ async fn open_core(setup: &NodeSetup, env: &RtEnv) -> Result<NodeCore<RtEnv>, Da
         let dir = setup.data.core_dir(core.0);
         let opened = Shard::open(env.clone(), &dir, setup.shard.clone()).await;
         let shard = opened.map_err(|cause| DaemonError::Engine { core, cause })?;
-        shard.set_atomic_transactions(setup.settings.resp.needs_atomic_transactions);
         shard.set_scripts(setup.scripts.clone());
         shard.set_resp_settings(resp::derive_settings(&setup.settings));
         setup.resp_view.iter().for_each(|view| shard.set_resp_view(Arc::clone(view)));

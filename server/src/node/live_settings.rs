@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coronet_net::front_end::Transactions;
 use coronet_ring::quorum::QuorumMode;
 use coronet_ring::rpc::Durability;
 
@@ -46,12 +47,12 @@ impl Default for LiveSettings {
     }
 }
 
-/// The settings of RESP that [`LiveSettings`] and the configuration of a core have no room for.
+/// The settings `resp.*` that concern requests. They change only with a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RespSettings {
-    /// The operator has chosen the quorum mode. Otherwise Redis clients get strict quorums, because
-    /// no reply can tell them of a sloppy one.
-    pub has_chosen_mode: bool,
+    /// Redis commands are plain requests, unless their keyspace is linearizable.
+    pub is_available: bool,
+    pub transactions: Transactions,
     /// The keyspaces that SELECT can name are linearizable, whatever their definitions say.
     pub has_linearizable_databases: bool,
 }

@@ -52,6 +52,7 @@ pub use message::{
 use monitor::CpuSample;
 pub use monitor::{CoreCondition, CoreReport};
 pub use replica_sets::{MemberView, PlacementView};
+pub(crate) use request::MAX_UNREAD_TIME;
 pub use request::{RequestTag, Route};
 pub use shard::{Limits, OpenError, Shard, ShardConfig};
 

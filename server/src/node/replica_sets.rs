@@ -43,6 +43,8 @@ pub struct PlacementView {
     pub is_overloaded: bool,
     /// The other nodes refuse this one, so its copies get no more writes.
     pub is_rejected: bool,
+    /// This is the first placement, and another node has brought data that this one lacks.
+    pub is_unfilled: bool,
 }
 
 pub(super) struct ReplicaSets {

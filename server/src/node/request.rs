@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use coronet_net::Quorum;
 use coronet_net::text::{escape_bytes, escape_start};
@@ -9,6 +10,8 @@ use coronet_ring::KeyspaceId;
 
 use super::overload::load_shedding::QueuePosition;
 
+/// An HTTP or Redis client may have given up a request that the node has left unread for longer.
+pub(crate) const MAX_UNREAD_TIME: Duration = Duration::from_secs(1);
 const KEY_START_BYTES: usize = 32;
 
 /// How a request is served.
@@ -45,6 +48,10 @@ pub(crate) enum Order {
     Implied,
     /// The mutation has had its round, and is spread to further replicas.
     Agreed,
+    /// The deletion has found no majority for its round, and runs as a plain one.
+    Abandoned,
+    /// Likewise, but its round may still take effect.
+    AbandonedInDoubt,
 }
 
 impl Route {

@@ -11,6 +11,7 @@ use super::core::{Core, Envelope};
 use super::refusals::Refusals;
 use super::ring::{Completion, OpKind, encode_tag};
 use super::serve::NetStats;
+use super::stall::is_given_up;
 use crate::node::ConnKind;
 
 /// A client whose machine vanished is disconnected after 90 s without traffic: the kernel probes it
@@ -129,7 +130,10 @@ impl Listener {
         self.armed = completion.has_more();
         let mut local = None;
         if completion.result >= 0 {
-            local = self.assign_core(core, own_fd(completion.result), stats);
+            let socket = own_fd(completion.result);
+            if !(matches!(self.kind, ConnKind::FrontEnd(_)) && is_given_up(socket.as_raw_fd())) {
+                local = self.assign_core(core, socket, stats);
+            }
         } else if is_shortage(completion.result) {
             stats.accept_failures += 1;
             if self.phase == Phase::Accepting {

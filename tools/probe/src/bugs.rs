@@ -217,8 +217,6 @@ crate::named_enum! {
         GivenTokenNotAgreed = "given-token-not-agreed",
         /// A data directory that has missed a run of its node counts as complete.
         MissedRunIgnored = "missed-run-ignored",
-        /// The read before INCR or HSET misses what their write overlaps.
-        ReadBeforeWriteTooSmall = "read-before-write-too-small",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.
@@ -307,8 +305,22 @@ crate::named_enum! {
         RefusalForgotten = "refusal-forgotten",
         /// A lifetime in a conditional write counts from the arrival of the request.
         LifetimeRunsWhileWaiting = "lifetime-runs-while-waiting",
-        /// Redis clients get sloppy quorums although the operator has not asked for them.
-        RespIsSloppy = "resp-is-sloppy",
+        /// Redis commands are plain requests although nobody has asked for that.
+        RedisIsPlain = "redis-is-plain",
+        /// A core that has stood still executes the HTTP and Redis requests that have waited.
+        StalledCoreReadsOn = "stalled-core-reads-on",
+        /// A read without a round reports an expired key as absent while its extension is under way.
+        ReadEndsValue = "read-ends-value",
+        /// The empty initial nodes beside a formerly standalone one count toward quorums.
+        EmptyFounderCounts = "empty-founder-counts",
+        /// A node confirms a definition that it has not stored.
+        SwitchNotStored = "switch-not-stored",
+        /// A proposal that full disks refuse blocks the later rounds of its leaf.
+        FullDiskBlocksLeaf = "full-disk-blocks-leaf",
+        /// A round ends in doubt before the last full disk has refused it.
+        LastRefusalNotAwaited = "last-refusal-not-awaited",
+        /// A deletion fails with its round.
+        DeletionNeedsMajority = "deletion-needs-majority",
         /// A read of a linearizable keyspace takes the path of a plain one.
         OrderedReadIsPlain = "ordered-read-is-plain",
         /// A write to a linearizable keyspace takes the path of a plain one.
@@ -317,8 +329,6 @@ crate::named_enum! {
         SwitchNotAwaited = "switch-not-awaited",
         /// Deletions and changes of expiry through RESP are plain writes.
         DeletionPassesConditions = "deletion-passes-conditions",
-        /// A conditional write of RESP does not wait for the replica that has issued a plain one.
-        IssuerNotAwaited = "issuer-not-awaited",
         /// The only replica takes plain writes between the steps of a round.
         LoneRoundHasSteps = "lone-round-has-steps",
         /// A transaction adds its increments to the number that it has set.

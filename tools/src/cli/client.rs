@@ -46,8 +46,15 @@ pub(super) fn configure_client() -> ClientBuilder {
     Login::current().client_builder().name(concat!("coronet/", env!("CARGO_PKG_VERSION")))
 }
 
-pub fn print_reply_info(info: &ReplyInfo) {
-    eprintln!("{}", format_reply_info(info));
+pub fn print_reply_info(info: &ReplyInfo, is_verbose: bool) {
+    if is_verbose {
+        eprintln!("{}", format_reply_info(info));
+    } else if info.flags.contains(ReplyFlags::SLOPPY) && info.acks > 0 {
+        eprintln!(
+            "the quorum was sloppy: another node stood in for a replica, so reads can miss writes \
+             until it is back; --strict refuses that"
+        );
+    }
 }
 
 fn format_reply_info(info: &ReplyInfo) -> String {

@@ -89,9 +89,7 @@ pub async fn mutate_value(client: &Client, args: &MutateArgs) -> Result<Exit, Cl
     }
     let response =
         client.mutate_with(&args.key.to_bytes()?, &args.to_mutation()?, &options).await?;
-    if args.write.verbose {
-        print_reply_info(&response.info);
-    }
+    print_reply_info(&response.info, args.write.verbose);
     print(format!("{}\n", response.result).as_bytes())?;
     Ok(Exit::Ok)
 }

@@ -81,9 +81,10 @@ fn print_write_result(
     write: &WriteArgs,
     json: bool,
 ) -> Result<Exit, CliError> {
-    if write.verbose {
-        print_reply_info(result.as_ref().map_or_else(|found| &found.info, |stored| &stored.info));
-    }
+    print_reply_info(
+        result.as_ref().map_or_else(|found| &found.info, |stored| &stored.info),
+        write.verbose,
+    );
     let current = match result {
         Ok(stored) => return print_write(key, &stored, json),
         Err(current) => current,
@@ -144,9 +145,7 @@ pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError
         true => client.get_linearizable_with(&key, &options).await?,
         false => client.get_with(&key, &options).await?,
     };
-    if args.verbose {
-        print_reply_info(&found.info);
-    }
+    print_reply_info(&found.info, args.verbose);
     if found.info.acks == 0 {
         eprintln!("no replica of the key was reached, so it may have a value");
     }

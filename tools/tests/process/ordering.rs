@@ -198,20 +198,20 @@ fn setting_of_one_node_makes_the_databases_linearizable_on_all() {
 
 #[test]
 fn redis_clients_get_no_fallback_replica_until_the_operator_asks_for_it() {
-    let mut cluster = Cluster::start_with::<2>(1, SETTINGS);
-    let [mut client, _] = Redis::connect(&mut cluster, 0);
-    let addr = &cluster.addresses()[0];
-    cluster.kill_node(1);
-    let keys = || (0..30).map(|number| format!("key-{number}"));
-    let binary = cluster.connect_client(0);
-    wait_until("fallback replicas serve", || {
-        keys().all(|key| binary.put(key.as_bytes(), b"v").is_ok())
-    });
-    let mut set_all = || -> BTreeSet<_> {
+    for (settings, expected) in [
+        (&[("CORONET_CLUSTER_QUORUM_MODE", "sloppy")], &["+OK", "-NOREPLICAS"][..]),
+        (&[("CORONET_RESP_CONSISTENCY", "available")], &["+OK"]),
+    ] {
+        let mut cluster = Cluster::start_with::<2>(1, settings);
+        let [mut client, _] = Redis::connect(&mut cluster, 0);
+        cluster.kill_node(1);
+        let keys = || (0..30).map(|number| format!("key-{number}"));
+        let binary = cluster.connect_client(0);
+        wait_until("fallback replicas serve", || {
+            keys().all(|key| binary.put(key.as_bytes(), b"v").is_ok())
+        });
         let replies = keys().map(|key| client.send(&format!("SET {key} v")).read_line());
-        replies.map(|reply| reply.split(' ').next().unwrap().to_owned()).collect()
-    };
-    assert_eq!(set_all(), BTreeSet::from(["+OK", "-NOREPLICAS"].map(str::to_owned)));
-    run_line(addr, "config set cluster.quorum_mode sloppy");
-    assert_eq!(set_all(), BTreeSet::from(["+OK".to_owned()]));
+        let words = replies.map(|reply| reply.split(' ').next().unwrap().to_owned());
+        assert!(BTreeSet::from_iter(words).iter().eq(expected), "{settings:?}");
+    }
 }

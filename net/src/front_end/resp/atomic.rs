@@ -16,8 +16,8 @@ use super::reply::Encoder;
 use super::requests::Requests;
 use super::task::{MAX_COLLECTED_BYTES, find_newest_sibling, write_expiry};
 use super::watch::WatchedKey;
-use crate::codec::{ConditionalReply, GetReply, PutBody, PutReply, ReplySibling};
-use crate::{Op, Quorum, ReplyFrame, TypedValue};
+use crate::codec::{ConditionalReply, DecodeError, GetReply, PutBody, PutReply, ReplySibling};
+use crate::{Op, Quorum, ReplyFrame, Status, TypedValue};
 
 /// What a write returns to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -206,6 +206,11 @@ impl BatchTask {
         BatchTask { is_transaction: false, ..Self::from_transaction(steps, None, now) }
     }
 
+    /// Lets the lifetimes count from `now`.
+    pub(super) fn set_time(&mut self, now: u64) {
+        self.now = now;
+    }
+
     /// `None` if all commands only read, and no key is watched.
     pub(super) fn encode_batch(&self) -> Option<Vec<u8>> {
         let writes = self.steps.iter().filter_map(|step| match step {
@@ -230,16 +235,48 @@ impl BatchTask {
 
     /// `last` must not be an error. `now`: milliseconds since the Unix epoch.
     pub(super) fn write_reply(&self, last: &ReplyFrame<'_>, now: u64, encoder: &mut Encoder<'_>) {
-        let found = match last.header.op == Op::Get.to_u8() {
-            true => GetReply::decode(last.body).map(|found| Some((found, now))),
-            false => ConditionalReply::decode(last.body)
-                .map(|it| it.written.map(|written| (it.found, self.find_time(written)))),
-        };
-        match found {
+        match self.find_start(last, now) {
             Ok(None) => encoder.write_null_array(),
-            Ok(Some((found, now))) => self.write_results(start_draft(&found), now, encoder),
+            Ok(Some((draft, now))) => self.write_results(draft, now, encoder),
             Err(error) => encoder.write_invalid_reply(error),
         }
+    }
+
+    /// The result of each step; `None` if the batch has failed as a whole.
+    pub(super) fn list_results(
+        &self,
+        last: &ReplyFrame<'_>,
+        now: u64,
+        is_resp3: bool,
+    ) -> Option<Vec<Vec<u8>>> {
+        let is_error = matches!(last.header.status, Status::Error(_));
+        let (mut draft, now) = self.find_start(last, now).ok().flatten().filter(|_| !is_error)?;
+        let mut bytes = 0;
+        let results = self.steps.iter().map(|step| {
+            let mut out = Vec::new();
+            step.run(
+                &mut draft,
+                now,
+                bytes < MAX_COLLECTED_BYTES,
+                &mut Encoder { out: &mut out, is_resp3 },
+            );
+            bytes += out.len();
+            out
+        });
+        Some(results.collect())
+    }
+
+    /// The value before the steps, and their time. `None` if the watched key has changed.
+    fn find_start(
+        &self,
+        last: &ReplyFrame<'_>,
+        now: u64,
+    ) -> Result<Option<(Draft, u64)>, DecodeError> {
+        if last.header.op == Op::Get.to_u8() {
+            return GetReply::decode(last.body).map(|found| Some((start_draft(&found), now)));
+        }
+        let reply = ConditionalReply::decode(last.body)?;
+        Ok(reply.written.map(|written| (start_draft(&reply.found), self.find_time(written))))
     }
 
     /// A batch with lifetimes has the time of its round as its result. That of any other is 0 or 1.
@@ -301,7 +338,7 @@ impl AtomicStep {
     }
 }
 
-fn write_overflow(encoder: &mut Encoder<'_>) {
+pub(super) fn write_overflow(encoder: &mut Encoder<'_>) {
     encoder.write_error(&format!(
         "ERR the command has run, but the replies exceed {MAX_COLLECTED_BYTES} bytes: read less"
     ));

@@ -6,7 +6,7 @@ use super::key_writes::KeyWrites;
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::task::format_error;
-use crate::codec::{DeleteBody, ListBody, ListPage, Request};
+use crate::codec::{ListBody, ListPage, Request};
 use crate::front_end::KeyOrder;
 use crate::limits::MAX_LIST_PAGE_ENTRIES;
 use crate::{Op, ReplyFrame, Status};
@@ -85,7 +85,7 @@ impl FlushTask {
             self.key_bytes -= key.len();
             match self.order {
                 Some(order) => requests.send_delete_if(id, &key, Condition::Always, order.w),
-                None => requests.send_delete(id, DeleteBody { key: &key, context: &[] }),
+                None => requests.send_delete(id, &key),
             }
         }
     }

@@ -14,6 +14,7 @@ mod flush;
 mod footprint;
 mod glob;
 mod info;
+mod key_by_key;
 mod key_writes;
 mod keys;
 mod login;
@@ -38,11 +39,14 @@ mod watch;
 use coronet_ring::{KeyspaceId, key_hash};
 
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
-use super::{FindOrder, FrontEndConfig, ReadContext, ReadOutcome, TokenSource, write_login};
+use super::{
+    FindOrder, FrontEndConfig, ReadContext, ReadOutcome, TokenSource, Transactions, write_login,
+};
 use crate::{Limits, ReplyFrame, Status};
 use command::{Arguments, Command};
 use explain::Explanations;
 use footprint::KeyHashes;
+use key_by_key::Part;
 use login::{Admission, RespLogin};
 use mutate::BatchQueue;
 use parse::{CommandLimits, CommandParser};
@@ -87,8 +91,7 @@ pub(super) struct RespConnection {
     collected_bytes: usize,
     /// The only pending command runs alone.
     has_barrier: bool,
-    /// Transactions on several keys are refused.
-    pub(super) needs_atomic_transactions: bool,
+    pub(super) transactions: Transactions,
     pub(super) passes_lifetimes: bool,
     is_closed: bool,
     /// The node is about to stop, so no further command starts.
@@ -138,7 +141,7 @@ impl RespConnection {
             tokens,
             collected_bytes: 0,
             has_barrier: false,
-            needs_atomic_transactions: false,
+            transactions: Transactions::default(),
             passes_lifetimes: false,
             is_closed: false,
             is_held: false,
@@ -308,22 +311,33 @@ impl RespConnection {
             }
             return true;
         }
-        if !transaction.is_running() {
-            let is_resp3 = self.session.is_resp3;
-            match transaction.start_commands(self.needs_atomic_transactions) {
-                Ok(len) => {
-                    self.queue.push_reply(output, |out| Encoder { out, is_resp3 }.write_array(len))
+        let max_value = self.limits.max_value as usize;
+        let now = node.context.now / 1000;
+        let run = match transaction.run_key_by_key(self.transactions, max_value, now) {
+            Ok(run) => run,
+            Err(error) => {
+                self.refuse_command(&error, output);
+                return true;
+            }
+        };
+        while self.queue.is_empty() {
+            let mut reply = Vec::new();
+            let is_started = match run.start_part(now) {
+                Some(Part::Command(args)) => self.run_command(args, node, frames, &mut reply),
+                Some(Part::Key(command)) => {
+                    self.start_command(command, false, node, frames, &mut reply)
                 }
-                Err(error) => {
-                    self.refuse_command(error, output);
+                None => {
+                    let is_resp3 = self.session.is_resp3;
+                    self.queue
+                        .push_reply(output, |out| run.write_reply(&mut Encoder { out, is_resp3 }));
                     return true;
                 }
-            }
-        }
-        while self.queue.is_empty() {
-            let Some(command) = transaction.take_command() else { return true };
-            let is_started = self.run_command(command.arguments(), node, frames, output);
+            };
             debug_assert!(is_started, "a command waits although none is pending");
+            if self.queue.is_empty() {
+                run.finish_part(vec![reply]);
+            }
         }
         self.session.transaction = Some(transaction);
         false
@@ -491,6 +505,8 @@ impl RespConnection {
         if let Task::Watch(key) = &pending.task {
             self.session.watch.record_read(pending.keyspace, key, reply);
         }
+        let mut run = self.session.transaction.as_mut().and_then(|it| it.find_awaiting_run());
+        run.iter_mut().for_each(|run| run.record_frame(reply));
         if is_done {
             self.batches.finish_command(entry, frames);
             self.has_barrier = false;
@@ -499,6 +515,9 @@ impl RespConnection {
                 entry,
                 output,
                 |PendingCommand { task, is_resp3, explanations, .. }, out| {
+                    if let Some(run) = run {
+                        return run.finish_part(task.list_replies(reply, now / 1000, is_resp3));
+                    }
                     let mut encoder = Encoder { out, is_resp3 };
                     explanations.iter().for_each(|all| all.start_reply(&mut encoder));
                     task.write_reply(reply, now / 1000, &mut encoder);

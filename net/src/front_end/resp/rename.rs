@@ -1,16 +1,17 @@
 //! RENAME: reads the old key, writes the new one, and deletes the old one unless it has changed.
+//! If it has, the command takes its copy back and starts again.
 //!
-//! A majority decides each step. Invariant: the old key is deleted only with a value that the new
-//! one has got.
+//! A majority decides each step. Invariants: the old key is deleted only with a value that the new
+//! one has got, and only the command that has deleted it succeeds.
 
 use coronet_ring::Expiry;
-use coronet_ring::consensus::{Action, Batch, BatchStep, Condition, ConditionalWrite, Draft};
+use coronet_ring::consensus::{Action, Batch, Condition, ConditionalWrite, RecordValue};
 
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::task::{format_error, needs_new_token};
 use crate::codec::{ConditionalReply, GetReply, PutBody};
-use crate::{ErrorCode, Mutation, Quorum, ReplyFrame, Status, TypedValue};
+use crate::{ErrorCode, Quorum, ReplyFrame, Status};
 
 /// The exact text of Redis, because Spring Session matches on it.
 pub(super) const NO_KEY_ERROR: &str = "ERR no such key";
@@ -22,7 +23,43 @@ enum Step {
     Read,
     /// With the context of the old key.
     Copy(Vec<u8>),
-    Delete,
+    Delete(Undo),
+    TakeBack(Undo),
+}
+
+/// Gives the new key its earlier values, unless another client has written it since the copy.
+#[derive(Debug)]
+struct Undo {
+    /// Of the copy.
+    context: Vec<u8>,
+    earlier: Values,
+}
+
+/// All values of a key, in the form in which one write stores them.
+#[derive(Debug)]
+enum Values {
+    None,
+    Plain(Vec<u8>, Expiry),
+    Record(Vec<u8>),
+}
+
+impl Values {
+    fn new(found: &GetReply<'_>) -> Self {
+        let mut siblings = Vec::from_iter(found.iter());
+        siblings.sort_by_key(|it| (!it.typed, it.hlc));
+        match &siblings[..] {
+            [] => Values::None,
+            [only] if !only.typed => Values::Plain(only.value.to_vec(), only.expiry),
+            all => {
+                let values = all.iter().map(|it| RecordValue {
+                    is_typed: it.typed,
+                    expiry: Some(it.expiry),
+                    bytes: it.value,
+                });
+                Values::Record(RecordValue::encode_all(&Vec::from_iter(values)))
+            }
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -33,7 +70,6 @@ pub(super) struct RenameTask {
     max_value_bytes: usize,
     step: Step,
     attempts: u32,
-    is_copied: bool,
     error: Option<String>,
 }
 
@@ -46,7 +82,6 @@ impl RenameTask {
             max_value_bytes,
             step: Step::Read,
             attempts: 0,
-            is_copied: false,
             error: None,
         }
     }
@@ -76,23 +111,39 @@ impl RenameTask {
         requests: &mut Requests<'_>,
     ) -> Result<bool, String> {
         let id = reply.header.request_id;
-        let result = match reply.header.status {
-            _ if needs_new_token(reply) => return self.start_again(id, requests).map(|()| false),
-            Status::Error(code) => return Err(format_error(code, reply.body)),
-            _ => ConditionalReply::decode(reply.body)
-                .map_err(|error| format!("ERR invalid reply: {error}; report this bug"))?,
-        };
-        match (&self.step, result.written) {
-            (Step::Read, _) if result.found.is_empty() && self.is_copied => return Ok(true),
-            (Step::Read, _) => self.copy_value(id, &result.found, requests)?,
-            (Step::Copy(context), Some(_)) => {
-                let value = &ConditionalWrite::new(Condition::Unchanged, Action::Delete).encode();
-                let put = PutBody { key: &self.from, context, value };
-                requests.send_conditional(id, put, None, self.w);
-                (self.step, self.is_copied) = (Step::Delete, true);
+        let result = match (reply.header.status, &self.step) {
+            (_, Step::TakeBack(undo)) if needs_new_token(reply) => {
+                return self
+                    .write_new_key(id, &undo.earlier, Some(&undo.context), requests)
+                    .map(|()| false);
             }
-            (Step::Delete, Some(_)) => return Ok(true),
-            (Step::Copy(_) | Step::Delete, None) => self.start_again(id, requests)?,
+            _ if needs_new_token(reply) => None,
+            (Status::Error(code), _) => return Err(format_error(code, reply.body)),
+            _ => Some(
+                ConditionalReply::decode(reply.body)
+                    .map_err(|error| format!("ERR invalid reply: {error}; report this bug"))?,
+            ),
+        };
+        match (std::mem::replace(&mut self.step, Step::Read), result) {
+            (Step::Read, Some(read)) => self.copy_value(id, &read.found, requests)?,
+            (Step::Copy(context), Some(ConditionalReply { written: Some(copy), found })) => {
+                let value = &ConditionalWrite::new(Condition::Unchanged, Action::Delete).encode();
+                let put = PutBody { key: &self.from, context: &context, value };
+                requests.send_conditional(id, put, None, self.w);
+                self.step = Step::Delete(Undo {
+                    context: copy.context.to_vec(),
+                    earlier: Values::new(&found),
+                });
+            }
+            (Step::Delete(_), Some(ConditionalReply { written: Some(_), .. })) => return Ok(true),
+            (Step::Delete(undo), _) => {
+                let sent = self.write_new_key(id, &undo.earlier, Some(&undo.context), requests);
+                self.step = Step::TakeBack(undo);
+                sent?;
+            }
+            (Step::Read | Step::Copy(_) | Step::TakeBack(_), _) => {
+                self.start_again(id, requests)?
+            }
         }
         Ok(false)
     }
@@ -113,64 +164,58 @@ impl RenameTask {
         found: &GetReply<'_>,
         requests: &mut Requests<'_>,
     ) -> Result<(), String> {
-        let sibling = found.iter().next().ok_or(NO_KEY_ERROR)?;
-        if found.len() > 1 {
-            return Err(format!(
-                "ERR the key has {} concurrent values, and only one can move: replace them by SET",
-                found.len()
-            ));
+        match found.len() {
+            0 => return Err(NO_KEY_ERROR.to_owned()),
+            1 => self.write_new_key(id, &Values::new(found), None, requests)?,
+            values => {
+                return Err(format!(
+                    "ERR the key has {values} concurrent values, and only one can move: replace them by SET"
+                ));
+            }
         }
-        let batch = sibling.decode_typed_value().map(|value| {
-            encode_replacement(value, sibling.expiry, requests.now / 1000)
-                .ok_or("ERR the value is nested, or too large for one write: copy it in parts")
-        });
-        let batch = batch.transpose()?;
-        let (action, expiry) = match &batch {
-            Some(batch) => (Action::Batch(batch), None),
-            None => (Action::Put(sibling.value), Some(sibling.expiry.into())),
+        self.step = Step::Copy(found.context().to_vec());
+        Ok(())
+    }
+
+    /// With a context, only if the key is unchanged. Otherwise the reply has the replaced values.
+    fn write_new_key(
+        &self,
+        id: u64,
+        values: &Values,
+        context: Option<&[u8]>,
+        requests: &mut Requests<'_>,
+    ) -> Result<(), String> {
+        let (action, expiry) = match values {
+            Values::None => (Action::Delete, None),
+            Values::Plain(value, expiry) => (Action::Put(value), Some((*expiry).into())),
+            Values::Record(record) => (Action::Import(record), None),
         };
-        let write = ConditionalWrite::new(Condition::Always, action);
+        let mut write = ConditionalWrite::new(
+            context.map_or(Condition::Always, |_| Condition::Unchanged),
+            action,
+        );
+        write.returns_previous = context.is_none();
         let (bytes, limit) = (write.value().len(), self.max_value_bytes);
         if bytes > limit {
             return Err(format!(
                 "ERR the value has {bytes} bytes, the limit is {limit}: raise limits.value"
             ));
         }
-        let put = PutBody { key: &self.to, context: &[], value: &write.encode() };
+        let put =
+            PutBody { key: &self.to, context: context.unwrap_or_default(), value: &write.encode() };
         requests.send_conditional(id, put, expiry, self.w);
-        self.step = Step::Copy(found.context().to_vec());
         Ok(())
     }
 
     pub(super) fn write_reply(&self, encoder: &mut Encoder<'_>) {
         match &self.error {
             None => encoder.write_simple("OK"),
-            Some(error) if self.is_copied => encoder.write_error(&format!(
-                "ERR {}: the new key has the value, and the old one may still exist; {error}",
-                ErrorCode::InDoubt
-            )),
+            Some(error) if matches!(self.step, Step::Delete(_) | Step::TakeBack(_)) => encoder
+                .write_error(&format!(
+                    "ERR {}: the new key has the value, and the old one may still exist; {error}",
+                    ErrorCode::InDoubt
+                )),
             Some(error) => encoder.write_error(error),
         }
     }
-}
-
-/// The batch that replaces any value by this one. The counters of a map become their digits.
-fn encode_replacement(value: TypedValue, expiry: Expiry, now: u64) -> Option<Vec<u8>> {
-    let is_string = matches!(value, TypedValue::Register(_));
-    let bytes = match value {
-        TypedValue::Register(bytes) => bytes,
-        TypedValue::Counter(count) => Mutation::increment(count).encode(),
-        TypedValue::Set(members) => Mutation::add_members(members).encode(),
-        TypedValue::Map(fields) => {
-            let pairs = fields.iter().map(|(name, value)| Some((&name[..], value.to_bytes()?)));
-            Mutation::assign_fields(pairs.collect::<Option<Vec<_>>>()?).encode()
-        }
-    };
-    let to_step =
-        |action, expiry| BatchStep::new(ConditionalWrite::new(Condition::Always, action), expiry);
-    let creation =
-        to_step(if is_string { Action::Put(&bytes) } else { Action::Mutate(&bytes) }, Some(expiry));
-    // A replica skips a step that fails, and reports success.
-    Draft::default().apply_step(&creation, now).ok()?;
-    Some(Batch::new(now, vec![to_step(Action::Delete, None), creation]).encode())
 }

@@ -1,7 +1,7 @@
 //! Encodes the binary-protocol requests of Redis commands.
 
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
-use coronet_ring::{Expiry, KeyspaceId, Token};
+use coronet_ring::{Expiry, KeyspaceId};
 
 use super::command::Timeout;
 use crate::codec::{DeleteBody, PutBody, Request, SelectiveGet};
@@ -39,16 +39,7 @@ impl Requests<'_> {
 
     /// Reads at least the selected members or fields; with an empty selection, all.
     pub(super) fn send_selective_get(&mut self, id: u64, key: &[u8], selection: &[u8]) {
-        self.send_selection(&self.build_header(Op::Get, id), SelectiveGet { key, selection });
-    }
-
-    pub(super) fn send_get_before_write(&mut self, id: u64, key: &[u8], selection: &[u8]) {
-        let mut header = self.build_header(Op::Get, id);
-        header.flags.set(RequestFlags::BEFORE_WRITE, true);
-        self.send_selection(&header, SelectiveGet { key, selection });
-    }
-
-    fn send_selection(&mut self, header: &RequestHeader, get: SelectiveGet<'_>) {
+        let (header, get) = (&self.build_header(Op::Get, id), SelectiveGet { key, selection });
         if get.has_valid_size() {
             get.start_frame(header, self.frames).finish_without_checksum();
         } else {
@@ -90,47 +81,29 @@ impl Requests<'_> {
         self.send_conditional(id, PutBody { key, context: &[], value }, None, w);
     }
 
-    /// Deletes what the context covers, and what the issuing replica has beyond it.
-    pub(super) fn send_delete(&mut self, id: u64, body: DeleteBody<'_>) {
-        let options = WriteOptions { replace: !body.context.is_empty(), ..WriteOptions::default() };
-        self.send_write(id, &Request::Delete(body), options);
+    /// Deletes all values, whatever `write.blind` says.
+    pub(super) fn send_delete(&mut self, id: u64, key: &[u8]) {
+        let options = WriteOptions { replace: true, ..WriteOptions::default() };
+        self.send_write(id, &Request::Delete(DeleteBody { key, context: &[] }), options);
     }
 
-    /// Leaves what others have written since the read that has returned the context.
-    pub(super) fn send_delete_of_read(&mut self, id: u64, body: DeleteBody<'_>) {
-        self.send_write(id, &Request::Delete(body), WriteOptions::default());
-    }
-
-    pub(super) fn send_put(
-        &mut self,
-        id: u64,
-        put: PutBody<'_>,
-        options: WriteOptions,
-    ) -> SentWrite {
-        self.send_write(id, &Request::Put(put), options)
+    pub(super) fn send_put(&mut self, id: u64, put: PutBody<'_>, options: WriteOptions) {
+        self.send_write(id, &Request::Put(put), options);
     }
 
     pub(super) fn send_mutation(&mut self, id: u64, body: PutBody<'_>, options: WriteOptions) {
         self.send_write(id, &Request::Mutate(body), options);
     }
 
-    fn send_write(&mut self, id: u64, request: &Request<'_>, options: WriteOptions) -> SentWrite {
-        let sent = options
-            .repeats
-            .unwrap_or_else(|| SentWrite { token: self.tokens.next(), at: self.now });
+    fn send_write(&mut self, id: u64, request: &Request<'_>, options: WriteOptions) {
         let mut header = self.build_header(request.op(), id);
         header.w = options.w;
         header.consistency.lww = options.replace;
         self.set_expiry(&mut header, options.expiry);
-        header.first_attempt = Some(sent.at);
-        // As after a failover, a busy key does not refuse the repetition as too old.
-        header.flags.set(RequestFlags::GIVEN_TOKEN, options.repeats.is_some());
+        header.first_attempt = Some(self.now);
         header.flags.set(RequestFlags::TOUCH, options.is_touch);
-        if options.if_unchanged {
-            header.flags = header.flags | RequestFlags::IF_UNCHANGED;
-        }
-        request.encode_without_checksum(&header, Some(&sent.token), self.frames);
-        sent
+        header.flags.set(RequestFlags::IF_UNCHANGED, options.must_reserve);
+        request.encode_without_checksum(&header, Some(&self.tokens.next()), self.frames);
     }
 
     #[inline]
@@ -143,25 +116,15 @@ impl Requests<'_> {
     }
 }
 
-/// What makes a repetition the same write.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct SentWrite {
-    token: Token,
-    /// Microseconds since the Unix epoch.
-    pub(super) at: u64,
-}
-
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct WriteOptions {
     pub(super) w: Quorum,
     /// `None` applies the keyspace's time to live.
     pub(super) expiry: Option<Timeout>,
-    /// Refuse the write if another client has written the key since the context was read. For a
-    /// touch: first make a reservation, if it needs one.
-    pub(super) if_unchanged: bool,
+    /// The touch first makes a reservation, if it needs one.
+    pub(super) must_reserve: bool,
     /// Change only the expiry of what the context covers.
     pub(super) is_touch: bool,
     /// Also supersede the siblings outside the context.
     pub(super) replace: bool,
-    pub(super) repeats: Option<SentWrite>,
 }

@@ -74,13 +74,8 @@ impl RespConnection {
                     requests.send_linearizable_get(first_id, key);
                     Task::Probe(Some(Box::new(mutate)))
                 }
-                TypedCommand::Mutate(mut mutate) => {
-                    if find_order().is_some_and(|order| order.is_total) {
-                        mutate.send_without_read(first_id, &mut requests);
-                    } else {
-                        let has_peers = !node.context.writes_are_ordered;
-                        mutate.send_first_request(first_id, has_peers, &mut requests);
-                    }
+                TypedCommand::Mutate(mutate) => {
+                    mutate.send_request(first_id, &mut requests);
                     Task::Mutate(Box::new(mutate))
                 }
             },

@@ -22,11 +22,9 @@ use super::select::SelectTask;
 use super::sets::CombineTask;
 use super::update::UpdateTask;
 use super::watch::has_effect;
-use crate::codec::{
-    ConditionalReply, DeleteBody, ErrorReply, GetReply, ListPage, PutReply, ReplySibling,
-};
+use crate::codec::{ConditionalReply, ErrorReply, GetReply, ListPage, PutReply, ReplySibling};
 use crate::front_end::text::encode_opaque;
-use crate::{ErrorCode, Quorum, ReplyFlags, ReplyFrame, Status};
+use crate::{ErrorCode, Quorum, ReplyFrame, Status};
 
 /// Most bytes of values that one command collects.
 pub(super) const MAX_COLLECTED_BYTES: usize = 64 << 20;
@@ -67,14 +65,6 @@ pub(super) enum Task {
     Login,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Progress {
-    Pending,
-    Done,
-    /// Nothing was written, and only a batch can execute the command.
-    NeedsBatch,
-}
-
 #[derive(Debug)]
 pub(super) struct ConditionalTask {
     key: Vec<u8>,
@@ -98,10 +88,10 @@ pub(super) struct ManyTask {
 enum ManyKind {
     Values(Vec<Option<Vec<u8>>>),
     Count(usize),
-    /// Each key, and the context of its deletion if it exists.
-    Delete(Vec<(Vec<u8>, Option<Vec<u8>>)>),
-    /// Each key that existed; `None` once its deletion was sent again.
-    Deleting(Vec<Option<Vec<u8>>>),
+    /// Counts these keys, and then deletes them.
+    Delete(usize, Vec<Vec<u8>>),
+    /// With the number of keys that existed.
+    Deleting(usize),
     DeletedInOrder {
         /// The keys whose conditional deletion has found a value.
         count: usize,
@@ -117,9 +107,7 @@ impl ManyTask {
         let kind = match kind {
             ManyKeys::Values => ManyKind::Values(vec![None; keys.len()]),
             ManyKeys::Count => ManyKind::Count(0),
-            ManyKeys::Delete => {
-                ManyKind::Delete(keys.iter().map(|key| (key.to_vec(), None)).collect())
-            }
+            ManyKeys::Delete => ManyKind::Delete(0, keys.iter().map(|key| key.to_vec()).collect()),
         };
         ManyTask {
             kind,
@@ -153,14 +141,6 @@ impl ManyTask {
         reply: &ReplyFrame<'_>,
         requests: &mut Requests<'_>,
     ) -> bool {
-        // The replica cannot separate what was read from later mutations, so those go too.
-        if let ManyKind::Deleting(keys) = &mut self.kind
-            && reply.header.status == Status::Error(ErrorCode::Changed)
-            && let Some(key) = keys.get_mut(part).and_then(Option::take)
-        {
-            requests.send_delete(reply.header.request_id, DeleteBody { key: &key, context: &[] });
-            return false;
-        }
         if let ManyKind::DeletedInOrder { keys, w, .. } = &mut self.kind
             && needs_new_token(reply)
             && let Some(key) = keys.get_mut(part).and_then(Option::take)
@@ -193,34 +173,17 @@ impl ManyTask {
                     *slot = read_string(&sibling).map(Cow::into_owned);
                 }
             }
-            (ManyKind::Count(count), Some(_)) => *count += 1,
-            (ManyKind::Delete(keys), Some(sibling)) => {
-                // The issuing replica may lack what was read. But a context spares the mutations
-                // since the read, so a typed value gets one only if its replicas differ.
-                let is_needed = !sibling.typed || reply.header.flags.contains(ReplyFlags::REPAIRED);
-                let seen =
-                    found.as_ref().filter(|_| is_needed).map(GetReply::context).unwrap_or_default();
-                self.collected_bytes += seen.len();
-                if let Some((_, context)) = keys.get_mut(part) {
-                    *context = Some(seen.to_vec());
-                }
-            }
+            (ManyKind::Count(count) | ManyKind::Delete(count, _), Some(_)) => *count += 1,
             _ => {}
         }
         if self.missing == 0
             && self.error.is_none()
-            && let ManyKind::Delete(keys) = &mut self.kind
+            && let ManyKind::Delete(count, keys) = &self.kind
         {
-            let existing =
-                std::mem::take(keys).into_iter().filter_map(|(key, context)| Some((key, context?)));
             let first_id = reply.header.request_id - part as u64;
-            let mut sent = Vec::new();
-            for (id, (key, context)) in (first_id..).zip(existing) {
-                requests.send_delete(id, DeleteBody { key: &key, context: &context });
-                sent.push(Some(key));
-            }
-            self.missing = sent.len();
-            self.kind = ManyKind::Deleting(sent);
+            (first_id..).zip(keys).for_each(|(id, key)| requests.send_delete(id, key));
+            self.missing = keys.len();
+            self.kind = ManyKind::Deleting(*count);
         }
         self.missing == 0
     }
@@ -232,11 +195,15 @@ impl ManyTask {
                 encoder.write_array(values.len());
                 values.iter().for_each(|value| encoder.write_optional(value.as_deref()));
             }
-            (None, ManyKind::Count(count) | ManyKind::DeletedInOrder { count, .. }) => {
+            (
+                None,
+                ManyKind::Count(count)
+                | ManyKind::Delete(count, _)
+                | ManyKind::Deleting(count)
+                | ManyKind::DeletedInOrder { count, .. },
+            ) => {
                 encoder.write_integer(*count as i64); // at most 16,384 keys
             }
-            (None, ManyKind::Deleting(keys)) => encoder.write_integer(keys.len() as i64),
-            (None, ManyKind::Delete(_)) => encoder.write_integer(0),
             (None, ManyKind::Write) => encoder.write_simple("OK"),
         }
     }
@@ -287,13 +254,11 @@ impl Task {
                 batch.send_request(id, &key, requests);
                 false
             }
-            (Task::Mutate(mutate), _) => {
-                let progress = mutate.on_reply(reply, requests);
-                if progress == Progress::NeedsBatch {
-                    *self = send_as_batch(id, &mutate.key, mutate.to_atomic_write(), requests);
-                }
-                progress == Progress::Done
+            (Task::Mutate(mutate), _) if mutate.needs_batch(reply) => {
+                *self = send_as_batch(id, &mutate.key, mutate.to_atomic_write(), requests);
+                false
             }
+            (Task::Mutate(_), _) => true,
             (Task::Conditional(sent), _) => {
                 if let Some(w) = sent.w.take_if(|_| needs_new_token(reply)) {
                     sent.write.send_request(id, &sent.key, w, requests);
@@ -310,7 +275,7 @@ impl Task {
                 let Some(mutate) = waiting.take_if(|it| has_effect(&it.mutation, reply)) else {
                     return true;
                 };
-                mutate.send_first_request(id, true, requests);
+                mutate.send_request(id, requests);
                 *self = Task::Mutate(mutate);
                 false
             }
@@ -348,6 +313,23 @@ impl Task {
             Task::Keys(keys) => keys.collected_bytes(),
             _ => 0,
         }
+    }
+
+    /// The replies to the commands of a transaction, each by itself; otherwise the one reply.
+    pub(super) fn list_replies(
+        &self,
+        last: &ReplyFrame<'_>,
+        now: u64,
+        is_resp3: bool,
+    ) -> Vec<Vec<u8>> {
+        if let Task::Batch(batch) = self
+            && let Some(replies) = batch.list_results(last, now, is_resp3)
+        {
+            return replies;
+        }
+        let mut reply = Vec::new();
+        self.write_reply(last, now, &mut Encoder { out: &mut reply, is_resp3 });
+        vec![reply]
     }
 
     /// Encodes the reply. `last`: the node's last reply. `now`: milliseconds since the Unix epoch.

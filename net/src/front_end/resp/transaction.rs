@@ -1,7 +1,6 @@
-//! MULTI and EXEC. A transaction on one key becomes one atomic command. The commands of any other
-//! run one after the other.
+//! MULTI and EXEC. A transaction on one key becomes one atomic command. Any other runs
+//! [key by key](super::key_by_key).
 
-use std::collections::VecDeque;
 use std::ops::Range;
 
 use coronet_ring::KeyspaceId;
@@ -11,9 +10,11 @@ use super::NodeState;
 use super::atomic::{AtomicStep, AtomicWrite, BatchTask, WriteReply};
 use super::command::{self, Arguments, Command, ManyKeys, ReadReply};
 use super::data_types::TypedCommand;
+use super::key_by_key::KeyByKey;
 use super::reply::Encoder;
 use super::session::Session;
 use super::watch::{Watch, WatchedKey};
+use crate::front_end::Transactions;
 
 /// Commands that change how the following ones are read, or whose reply or work is out of
 /// proportion to their length.
@@ -46,23 +47,25 @@ enum Scope {
     SeveralKeys,
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 enum Phase {
     #[default]
     Queuing,
     /// With the reply to EXEC.
     Aborted(&'static str),
-    Running,
+    Running(Box<KeyByKey>),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
     phase: Phase,
-    commands: VecDeque<QueuedCommand>,
+    commands: Vec<QueuedCommand>,
     scope: Scope,
     bytes: usize,
     /// Its only command is a script, which is atomic by itself.
     is_lone_script: bool,
+    /// The first command that must not be applied twice.
+    unrepeatable: Option<&'static str>,
     watched: Option<Box<WatchedKey>>,
 }
 
@@ -78,7 +81,7 @@ impl Transaction {
         }
     }
 
-    /// `None` if the commands run one by one.
+    /// `None` if the transaction runs key by key.
     pub(super) fn find_batch_key(&self) -> Option<&[u8]> {
         match &self.scope {
             Scope::OneKey(key) if !self.is_lone_script => Some(key),
@@ -92,13 +95,13 @@ impl Transaction {
         output.strip_prefix(b"+OK\r\n").is_some_and(|rest| rest.chunks(QUEUED.len()).eq(queued))
     }
 
-    /// The memory of the queued commands.
+    /// The memory of the queued commands, and of their replies so far.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + if let Phase::Running(run) = &self.phase { run.reply_bytes() } else { 0 }
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.phase == Phase::Running
+        matches!(self.phase, Phase::Running(_))
     }
 
     pub(super) fn abort(&mut self) {
@@ -127,6 +130,8 @@ impl Transaction {
         self.is_lone_script = matches!(command, Some(Command::Script(_)))
             && self.commands.is_empty()
             && self.watched.is_none();
+        self.unrepeatable =
+            self.unrepeatable.or(command.filter(|it| !it.is_repeatable()).map(|_| name));
         match command {
             Some(command) if command.is_barrier() => self.scope = Scope::SeveralKeys,
             Some(command) => command.for_each_key(|key| match &self.scope {
@@ -136,29 +141,51 @@ impl Transaction {
             }),
             None => {}
         }
-        self.commands
-            .push_back(QueuedCommand { input: input.to_vec(), ranges: args.ranges.to_vec() });
+        self.commands.push(QueuedCommand { input: input.to_vec(), ranges: args.ranges.to_vec() });
         Ok(())
     }
 
-    /// Begins to run the commands one by one, and returns their number.
-    pub(super) fn start_commands(&mut self, must_be_atomic: bool) -> Result<usize, &'static str> {
-        if let Phase::Aborted(error) = self.phase {
-            return Err(error);
+    /// Plans the run at the first call. `now`: milliseconds since the Unix epoch.
+    pub(super) fn run_key_by_key(
+        &mut self,
+        allowed: Transactions,
+        max_value_bytes: usize,
+        now: u64,
+    ) -> Result<&mut KeyByKey, String> {
+        if matches!(self.phase, Phase::Queuing) {
+            self.check_scope(allowed)?;
+            let run = KeyByKey::new(std::mem::take(&mut self.commands), max_value_bytes, now)?;
+            self.phase = Phase::Running(Box::new(run));
         }
-        if self.watched.is_some() {
-            return Err(WATCH_ERROR);
+        match &mut self.phase {
+            Phase::Running(run) => Ok(run),
+            Phase::Aborted(error) => Err((*error).to_owned()),
+            Phase::Queuing => Err(ABORT_ERROR.to_owned()),
         }
-        if must_be_atomic && self.scope == Scope::SeveralKeys {
-            return Err("EXECABORT a transaction on several keys is not atomic, and \
-                        resp.transactions is \"atomic\": send the commands without MULTI");
-        }
-        self.phase = Phase::Running;
-        Ok(self.commands.len())
     }
 
-    pub(super) fn take_command(&mut self) -> Option<QueuedCommand> {
-        self.commands.pop_front()
+    fn check_scope(&self, allowed: Transactions) -> Result<(), String> {
+        match (allowed, self.unrepeatable) {
+            _ if self.watched.is_some() => Err(WATCH_ERROR.to_owned()),
+            _ if self.scope != Scope::SeveralKeys => Ok(()),
+            (Transactions::Atomic, _) => {
+                Err("EXECABORT a transaction on several keys is not atomic, and \
+                        resp.transactions is \"atomic\": send the commands without MULTI"
+                    .to_owned())
+            }
+            (Transactions::Repeatable, Some(name)) => Err(format!(
+                "EXECABORT a transaction on several keys can stop halfway, and its {name} must not \
+                 be sent twice: put the values into one key, such as a hash, or send the commands \
+                 without MULTI"
+            )),
+            (Transactions::Repeatable, None) | (Transactions::All, _) => Ok(()),
+        }
+    }
+
+    /// The run, if the pending command of the connection is a part of it.
+    pub(super) fn find_awaiting_run(&mut self) -> Option<&mut KeyByKey> {
+        let Phase::Running(run) = &mut self.phase else { return None };
+        run.is_awaiting().then_some(run)
     }
 
     /// For a transaction on one key.

@@ -10,12 +10,12 @@ use super::atomic::WriteReply;
 use super::command::{NewExpiry, Timeout, Update};
 use super::data_types::{WRONG_TYPE_ERROR, read_string};
 use super::reply::Encoder;
-use super::requests::{Requests, SentWrite, WriteOptions};
+use super::requests::{Requests, WriteOptions};
 use super::task::{find_newest_sibling, format_error};
-use crate::codec::{DeleteBody, GetReply, MutateReply, PutBody};
+use crate::codec::{GetReply, MutateReply, PutBody};
 use crate::{ErrorCode, Mutation, MutationOp, Quorum, ReplyFrame, Status};
 
-/// Most writes of one command. The last one of a SET has no condition.
+/// Most touches of one command.
 const MAX_ATTEMPTS: u32 = 32;
 /// A write that is in doubt for longer has waited for a quorum, and so would its repetition.
 const MAX_REPEAT_AGE_MICROS: u64 = 5_000_000;
@@ -28,23 +28,9 @@ enum Step {
     RepairingRead,
     Touch,
     TypedTouch,
-    /// For an expiry in the past. A touch could lose against a concurrent extension.
-    Delete,
-    /// Writes a value if the key has not changed since the read.
+    /// Writes the value of a SET. For an expiry in the past it deletes the key, because a touch
+    /// could lose against a concurrent extension.
     Write,
-    /// Repeats a SET that is in doubt, without its condition. A replica that takes over from a
-    /// silent one cannot report a failed condition, because the other may have applied the write.
-    Repeat,
-    /// Waits until reads see the write that came in between.
-    Wait,
-}
-
-/// The last write of a SET.
-#[derive(Debug)]
-struct SentSet {
-    write: SentWrite,
-    context: Vec<u8>,
-    expiry: Option<Expiry>,
 }
 
 #[derive(Debug)]
@@ -57,8 +43,7 @@ pub(super) struct UpdateTask {
     /// When that value was written, in microseconds; a touch adds less than one.
     written_at: Option<u64>,
     attempts: u32,
-    sent_set: Option<SentSet>,
-    /// When the last write was sent, in microseconds since the Unix epoch.
+    /// When the last touch was sent, in microseconds since the Unix epoch.
     sent_at: u64,
     /// The error of a touch that may have been applied: the reply, unless another one succeeds.
     doubt: Option<String>,
@@ -81,7 +66,6 @@ impl UpdateTask {
             old: None,
             written_at: None,
             attempts: 0,
-            sent_set: None,
             sent_at: 0,
             doubt: None,
             sent_touch: None,
@@ -99,28 +83,13 @@ impl UpdateTask {
         let read_result = || MutateReply::decode(reply.body).ok().map(|touch| touch.result);
         let is_missed = || read_result() == Some(0);
         match (self.step, reply.header.status) {
-            (Step::Wait, _) | (Step::RepairingRead, Status::Error(_)) => {
-                self.read_key(id, requests)
-            }
-            (Step::Write, Status::Error(ErrorCode::Changed)) if can_retry => {
-                self.step = Step::Wait;
-                let put = PutBody { key: &self.key, context: &[], value: &[] };
-                requests.send_put(id, put, WriteOptions { is_touch: true, ..Default::default() });
-            }
-            (Step::Write, Status::Error(ErrorCode::InDoubt))
-                if can_repeat && self.sent_set.is_some() =>
-            {
-                self.repeat_set(id, requests);
-            }
+            (Step::RepairingRead, Status::Error(_)) => self.read_key(id, requests),
             // The first replica is silent, and another touch has overtaken this one on the others.
             (Step::Touch, Status::Error(ErrorCode::InDoubt))
                 if can_repeat && self.doubt.is_none() =>
             {
                 self.doubt = Some(format_error(ErrorCode::InDoubt, reply.body));
                 self.read_key(id, requests);
-            }
-            (Step::Repeat, Status::Error(_)) => {
-                self.result = Some(Err(format_error(ErrorCode::InDoubt, reply.body)));
             }
             (Step::Touch, Status::Error(ErrorCode::Changed)) if can_retry => {
                 self.repair_key(id, requests);
@@ -134,11 +103,6 @@ impl UpdateTask {
             // A SET has replaced the value since the read.
             (Step::TypedTouch, Status::Error(ErrorCode::WrongType)) if can_retry => {
                 self.repair_key(id, requests);
-            }
-            // A busy counter cannot tell what was read from later increments.
-            (Step::Delete, Status::Error(ErrorCode::Changed)) if can_retry => {
-                self.attempts = MAX_ATTEMPTS;
-                requests.send_delete(id, DeleteBody { key: &self.key, context: &[] });
             }
             (_, Status::Error(code)) => self.result = Some(Err(format_error(code, reply.body))),
             (Step::Read | Step::RepairingRead, _) => match GetReply::decode(reply.body) {
@@ -158,7 +122,7 @@ impl UpdateTask {
                 let text = "ERR the replica does not have the value yet: retry";
                 self.result = Some(Err(text.to_owned()));
             }
-            (Step::Touch | Step::TypedTouch | Step::Delete | Step::Write | Step::Repeat, _) => {
+            (Step::Touch | Step::TypedTouch | Step::Write, _) => {
                 self.result = Some(Ok(true));
             }
         }
@@ -170,14 +134,6 @@ impl UpdateTask {
             self.result = self.doubt.take().map(Err);
         }
         self.result.is_some()
-    }
-
-    fn repeat_set(&mut self, id: u64, requests: &mut Requests<'_>) {
-        let (Some(sent), Some(value)) = (&self.sent_set, &self.update.value) else { return };
-        self.step = Step::Repeat;
-        let expiry = sent.expiry.map(Timeout::from);
-        let options = WriteOptions { expiry, repeats: Some(sent.write), ..Default::default() };
-        requests.send_put(id, PutBody { key: &self.key, context: &sent.context, value }, options);
     }
 
     fn read_key(&mut self, id: u64, requests: &mut Requests<'_>) {
@@ -218,7 +174,7 @@ impl UpdateTask {
             self.attempts += 1;
             self.step = match newest {
                 _ if self.update.value.is_some() => Step::Write,
-                _ if expiry.is_some_and(|it| it.has_passed(requests.now / 1000)) => Step::Delete,
+                _ if expiry.is_some_and(|it| it.has_passed(requests.now / 1000)) => Step::Write,
                 Some(sibling) if sibling.typed => Step::TypedTouch,
                 _ => Step::Touch,
             };
@@ -234,29 +190,24 @@ impl UpdateTask {
         requests: &mut Requests<'_>,
     ) {
         let key = &self.key;
-        if self.step == Step::Delete {
-            return requests.send_delete_of_read(id, DeleteBody { key, context });
-        }
-        if self.step == Step::TypedTouch {
-            let value = &Mutation::from(MutationOp::Touch).encode();
-            let options = WriteOptions { expiry: expiry.map(Timeout::from), ..Default::default() };
-            return requests.send_mutation(id, PutBody { key, context: &[], value }, options);
-        }
-        let value = self.update.value.as_deref().or(self.old.as_deref()).unwrap_or_default();
-        let replace = self.update.value.is_some() && self.attempts >= MAX_ATTEMPTS;
-        let options = WriteOptions {
-            expiry: expiry.map(Timeout::from),
-            if_unchanged: !(replace || (self.step == Step::Touch && self.is_reserved)),
-            is_touch: self.step == Step::Touch,
-            replace,
-            ..WriteOptions::default()
-        };
-        let write = requests.send_put(id, PutBody { key, context, value }, options);
-        self.sent_at = write.at;
-        if self.update.value.is_some() {
-            self.sent_set = Some(SentSet { write, context: context.to_vec(), expiry });
-        } else if !self.is_reserved {
-            self.sent_touch = Some((context.to_vec(), expiry));
+        let options = WriteOptions { expiry: expiry.map(Timeout::from), ..Default::default() };
+        match (self.step, &self.update.value) {
+            (_, Some(value)) => {
+                requests.send_put(id, PutBody { key, context: &[], value }, options)
+            }
+            (Step::Write, None) => requests.send_delete(id, key),
+            (Step::TypedTouch, None) => {
+                let value = &Mutation::from(MutationOp::Touch).encode();
+                requests.send_mutation(id, PutBody { key, context: &[], value }, options);
+            }
+            (_, None) => {
+                let value = self.old.as_deref().unwrap_or_default();
+                let options =
+                    WriteOptions { is_touch: true, must_reserve: !self.is_reserved, ..options };
+                requests.send_put(id, PutBody { key, context, value }, options);
+                self.sent_at = requests.now;
+                self.sent_touch = (!self.is_reserved).then(|| (context.to_vec(), expiry));
+            }
         }
     }
 

@@ -63,6 +63,8 @@ pub struct GetCoordinator {
     failed_over: bool,
     /// Why a replica refused the read, if a retry will succeed later.
     refusal: Option<ReplicaError>,
+    /// Why a replica cannot read its copy.
+    damage: Option<ReplicaError>,
     repaired: bool,
     write_back: Option<WriteBack>,
     /// Only for a monotonic read of a partition that moves.
@@ -119,6 +121,7 @@ impl GetCoordinator {
             hedged: false,
             failed_over: false,
             refusal: None,
+            damage: None,
             repaired: false,
             write_back: None,
             second_set: if request.monotonic { SecondSet::new(replicas) } else { None },
@@ -192,6 +195,8 @@ impl GetCoordinator {
                     ReplicaError::Busy | ReplicaError::Incomplete | ReplicaError::Outdated
                 ) {
                     self.refusal = Some(error);
+                } else if matches!(error, ReplicaError::Corrupt | ReplicaError::Io) {
+                    self.damage = Some(error);
                 }
                 self.fail_slot(at, effects);
             }
@@ -226,7 +231,11 @@ impl GetCoordinator {
         }
         if now >= self.request.deadline {
             if !self.phase.has_replied() {
-                return self.fail_too_few_responses(effects);
+                let responses = self.count_acks().acknowledgments;
+                let required = saturate_to_u8(self.required);
+                let late = CoordinationError::TooFewResponses { responses, required };
+                return self
+                    .fail_request(self.refusal.map_or(late, CoordinationError::Refused), effects);
             }
             return self.finish_request(now, budgets, effects);
         }
@@ -357,7 +366,7 @@ impl GetCoordinator {
                 match self.slots.find_unsent().is_some() {
                     true => self.read_next(effects),
                     false if responses >= self.required => self.end_without_evidence(effects),
-                    false => self.fail_too_few_responses(effects),
+                    false => self.fail_without_replicas(responses, self.required, effects),
                 }
             }
         }
@@ -438,13 +447,12 @@ impl GetCoordinator {
         effects.push(Effect::Done);
     }
 
-    fn fail_too_few_responses(&mut self, effects: &mut Vec<Effect>) {
-        if let Some(error) = self.refusal {
-            return self.fail_request(CoordinationError::Refused(error), effects);
-        }
-        let responses = self.count_acks().acknowledgments;
-        let required = saturate_to_u8(self.required);
-        self.fail_request(CoordinationError::TooFewResponses { responses, required }, effects);
+    /// No replica is left to ask, so a longer timeout would not help.
+    fn fail_without_replicas(&mut self, alive: usize, required: usize, effects: &mut Vec<Effect>) {
+        let (alive, required) = (saturate_to_u8(alive), saturate_to_u8(required));
+        let too_few = CoordinationError::Unavailable { alive, required };
+        let refusal = self.refusal.or(self.damage);
+        self.fail_request(refusal.map_or(too_few, CoordinationError::Refused), effects);
     }
 
     fn fail_request(&mut self, error: CoordinationError, effects: &mut Vec<Effect>) {

@@ -9,7 +9,7 @@ use super::slots::{SlotState, WriteBackState};
 use crate::Micros;
 use crate::coordinate::Effect;
 use crate::ids::NodeId;
-use crate::quorum::{AckSummary, QuorumMode, saturate_to_u8};
+use crate::quorum::{AckSummary, QuorumMode};
 use crate::rpc::{Call, CoordinationError, Durability};
 
 /// Twice the time after which a WAL without room asks for a retry.
@@ -109,10 +109,7 @@ impl GetCoordinator {
             let merged = write_back.merged.clone();
             self.send_reply(merged, effects);
         } else if stored + sent < required {
-            let responses = saturate_to_u8(stored);
-            let required = saturate_to_u8(required);
-            let too_few = CoordinationError::TooFewResponses { responses, required };
-            self.fail_request(self.refusal.map_or(too_few, CoordinationError::Refused), effects);
+            self.fail_without_replicas(stored + sent, required, effects);
         }
     }
 }

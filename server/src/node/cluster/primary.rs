@@ -99,6 +99,9 @@ impl<E: NodeEnv> ClusterState<E> {
         if links.has_missed_run() && self.repair.mark_for_rebuild() {
             self.coordination.links_mut().on_marked_for_rebuild();
         }
+        if self.membership.members().is_unfilled() && self.repair.mark_for_rebuild() {
+            self.membership.on_marked_for_rebuild();
+        }
         self.membership.publish_run(self.coordination.links_mut());
         // The view of a new cluster must not be stored beside the horizon of the previous one.
         if is_member && !self.repair.collection().is_saving() {

@@ -247,10 +247,6 @@ impl<E: NodeEnv> Control<E> {
         state.env.log(&format!("{name} is {} until the next restart", value.trim()));
         let live = state.settings.live_settings();
         self.cluster.set_repair_rate(live.repair_rate);
-        let resp = crate::config::resp::derive_settings(&state.settings);
-        for core in (0..state.layout.data_cores).map(CoreId) {
-            state.env.send(core, CoreMessage::RespSettings(resp));
-        }
         state.start_admin_job(reply_to, AdminTask::ApplySettings(live));
     }
 

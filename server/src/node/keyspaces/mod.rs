@@ -9,7 +9,7 @@ mod rollout;
 mod settings;
 
 pub(super) use engine::{EngineSettings, LINEARIZABLE, YES};
-pub(super) use rollout::{Rollout, SaveTracker, reply_keyspaces};
+pub(super) use rollout::{Rollout, STORED_VERSION, SaveTracker, reply_keyspaces};
 pub(super) use settings::{
     alter_definition, create_definition, default_keyspace, has_same_settings, is_linearizable,
     is_switch_requested, read_quorums, resolve_definition, to_keyspace_info, with_replicas,

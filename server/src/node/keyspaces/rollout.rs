@@ -90,6 +90,9 @@ impl Save {
     }
 }
 
+/// In the description of a keyspace: the version of the definition that a core serves and has stored.
+pub const STORED_VERSION: &str = "version";
+
 /// The current definition of a keyspace and the cores that do not serve it yet.
 struct Deployment {
     definition: KeyspaceDefinition,
@@ -109,6 +112,8 @@ pub struct Rollout<E: NodeEnv> {
     env: E,
     cores: u16,
     deployments: BTreeMap<KeyspaceId, Deployment>,
+    /// Definitions that are not known to be on disk, each with its save from the next tick on.
+    unsaved: BTreeMap<KeyspaceId, Option<u64>>,
     clients: Vec<WaitingClient>,
     /// `None` while all cores serve all keyspaces.
     next_resend: Option<Nanos>,
@@ -117,7 +122,14 @@ pub struct Rollout<E: NodeEnv> {
 impl<E: NodeEnv> Rollout<E> {
     /// `cores` is the number of data cores.
     pub fn new(env: E, cores: u16) -> Self {
-        Rollout { env, cores, deployments: BTreeMap::new(), clients: Vec::new(), next_resend: None }
+        Rollout {
+            env,
+            cores,
+            deployments: BTreeMap::new(),
+            unsaved: BTreeMap::new(),
+            clients: Vec::new(),
+            next_resend: None,
+        }
     }
 
     /// Sends a definition to all data cores, and again every second until they serve it.
@@ -126,6 +138,7 @@ impl<E: NodeEnv> Rollout<E> {
         let deployment = Deployment { definition, pending_cores, error: None };
         deployment.send_definition(&self.env);
         self.next_resend.get_or_insert(self.env.now().after(RESEND_INTERVAL));
+        self.unsaved.insert(deployment.definition.id(), None);
         self.deployments.insert(deployment.definition.id(), deployment);
     }
 
@@ -159,7 +172,20 @@ impl<E: NodeEnv> Rollout<E> {
         self.clients.push(WaitingClient { reply_to, keyspace, save, deadline });
     }
 
+    fn announce_saves(&mut self, saves: &SaveTracker) {
+        let latest = saves.last_started + u64::from(saves.has_changes);
+        let is_saved =
+            |_: &_, save: &mut Option<u64>| *save.get_or_insert(latest) <= saves.last_durable();
+        for (keyspace, _) in self.unsaved.extract_if(.., is_saved) {
+            let version = self.deployments.get(&keyspace).map_or(0, |it| it.definition.version);
+            for core in (0..self.cores).map(CoreId) {
+                self.env.send(core, CoreMessage::DefinitionStored { keyspace, version });
+            }
+        }
+    }
+
     pub fn tick(&mut self, saves: &SaveTracker, topology: Option<&Topology>) {
+        self.announce_saves(saves);
         let now = self.env.now();
         if self.next_resend.is_some_and(|due| now >= due) {
             let is_pending = self.deployments.values().any(|it| !it.pending_cores.is_empty());

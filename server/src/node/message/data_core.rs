@@ -16,7 +16,7 @@ use super::{
     ConnId, ControlBatch, ControlMessage, CopiedPage, HintDelivery, Loss, PartitionHint,
     ReplyAddress, ReplyTo, SecondaryMessage,
 };
-use crate::node::live_settings::{LiveSettings, RespSettings};
+use crate::node::live_settings::LiveSettings;
 use crate::node::replica_sets::PlacementView;
 
 /// For a data core, except for `Control` and `Secondary`.
@@ -51,7 +51,11 @@ pub enum CoreMessage {
     /// The records and replies of the fast path.
     Batch(Arc<ControlBatch>),
     Time(ClusterTime),
-    RespSettings(RespSettings),
+    /// This version of the definition would outlast a restart.
+    DefinitionStored {
+        keyspace: KeyspaceId,
+        version: u64,
+    },
     RespView(Arc<NodeView>),
     /// Placement or reachability has changed.
     Placement(PlacementView),

@@ -53,6 +53,8 @@ pub struct Limits {
     pub frame_timeout: Duration,
     /// Idle connections are closed after this time; zero: never.
     pub idle_timeout: Duration,
+    /// A core that has not run for longer closes its HTTP and Redis connections.
+    pub max_stall: Duration,
 }
 
 impl Default for Limits {
@@ -67,6 +69,7 @@ impl Default for Limits {
             hello_timeout: Duration::from_secs(10),
             frame_timeout: Duration::from_secs(30),
             idle_timeout: Duration::ZERO,
+            max_stall: crate::node::MAX_UNREAD_TIME,
         }
     }
 }

@@ -11,6 +11,7 @@ use coronet_ring::data_types::MutationError;
 use coronet_ring::rpc::{CoordinationError, ReplicaError};
 
 use crate::node::PendingReply;
+use crate::node::request::Order;
 
 /// Suggested pause before a client retries a request that was refused as "busy"; clients add their
 /// own backoff.
@@ -41,10 +42,20 @@ pub(super) struct RequestError {
 }
 
 impl RequestError {
-    pub(super) fn not_spread() -> Self {
-        let text = "a majority has the mutation, but fewer nodes or racks than requested have \
-                    confirmed it: repeat it with the same token";
-        Self::new(ErrorCode::InDoubt, text)
+    /// The error of a plain write whose round has come first, and has or may have applied it.
+    pub(super) fn after_round(self, order: Order) -> Self {
+        match order {
+            Order::Agreed => Self::new(
+                ErrorCode::InDoubt,
+                "a majority has the mutation, but fewer nodes or racks than requested have \
+                 confirmed it: repeat it with the same token",
+            ),
+            Order::AbandonedInDoubt if !self.code.possibly_applied() => {
+                let text = format!("the deletion has got no answer, and then: {}", self.text);
+                Self::new(ErrorCode::InDoubt, text)
+            }
+            _ => self,
+        }
     }
 
     pub(super) fn new(code: ErrorCode, text: impl Into<Cow<'static, str>>) -> Self {

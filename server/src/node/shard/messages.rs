@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use coronet_ring::PartitionId;
 use coronet_ring::rpc::CallKind;
 
 use super::{Shard, ShardInner};
@@ -94,8 +95,8 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Time(time) => {
                 store.adopt_time(time);
             }
-            CoreMessage::RespSettings(settings) => {
-                context.set_resp_settings(settings);
+            CoreMessage::DefinitionStored { keyspace, version } => {
+                store.keyspaces().record_stored(keyspace, version);
             }
             CoreMessage::RespView(view) => self.set_resp_view(view),
             CoreMessage::Batch(batch) => {
@@ -112,6 +113,9 @@ impl<E: NodeEnv> Shard<E> {
         let ShardInner { context, store, .. } = inner;
         if !context.has_placement() {
             store.incomplete().request_rebuild(context);
+        }
+        if view.is_unfilled && context.topology().is_none() {
+            store.incomplete().withhold(context.own_partitions().map(PartitionId));
         }
         context.flush_batches();
         for core in context.config().control_layout().secondary_addresses() {

@@ -144,11 +144,6 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.connections.require_users(directory);
     }
 
-    /// Whether new Redis connections refuse transactions on several keys.
-    pub fn set_atomic_transactions(&self, is_required: bool) {
-        self.inner.intake.set_atomic_transactions(is_required);
-    }
-
     /// Replaces this core's own cache of scripts by that of the node. `None` turns scripts off.
     pub fn set_scripts(&self, cache: Option<Arc<ScriptCache>>) {
         self.inner.intake.resp().set_scripts(cache);
@@ -167,6 +162,7 @@ impl<E: NodeEnv> Shard<E> {
         let inner = &self.inner;
         inner.startup.advance_startup();
         let now = inner.context.env().now();
+        inner.intake.tick(now);
         inner.store.tick(now, |waiter| inner.expire_write(waiter));
         inner.requests.refuse_late_requests(now);
         inner.connections.tick(now);

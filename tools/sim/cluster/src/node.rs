@@ -108,8 +108,11 @@ impl SimNode {
             ..build_shard_config(data_dir.identity(), &options, &membership.settings)
         };
         config.live.blind_writes = membership.blind_writes;
-        let address = membership.address.to_string();
         let settings = &membership.settings;
+        let address = match settings.is_clustered() {
+            true => membership.address.to_string(),
+            false => BootstrapConfig::STANDALONE.to_owned(),
+        };
         let me = build_member(settings, &address, data_dir.identity(), &env);
         let mut cluster = build_cluster_config(settings, me, data_dir.identity(), dir, view);
         cluster.control_cores = control_cores;

@@ -8,7 +8,9 @@ use coronet_net::{Op, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use futures_util::future::join;
 
-use crate::hot_keys::{check_trap, count_values, rush, set_delay, start, sum_counter};
+use crate::hot_keys::{
+    check_trap, count_values, rush, set_delay, start, start_available, sum_counter,
+};
 use crate::script::Script;
 
 const MOMENT: Duration = Duration::from_millis(300);
@@ -58,7 +60,7 @@ fn reported_write_is_superseded_while_the_third_replica_is_silent() {
 
 #[test]
 fn first_large_writes_of_redis_clients_do_not_collide() {
-    let script = start("N=3", None);
+    let script = start_available("N=3", None);
     set_delay(&script, 20_000);
     let commands = ["a", "b", "c"].map(|it| format!("SET k {}", it.repeat(1 << 20)));
     let before = script.world.peer_network.sent_bytes();

@@ -10,13 +10,13 @@ use coronet_sim::Rng;
 use coronet_sim_cluster::cluster::world::PARTITIONS;
 use futures_util::future::{join, join_all};
 
-use crate::hot_keys::{mutate_key, rush, start, sum_counter};
+use crate::hot_keys::{mutate_key, rush, start_available, sum_counter};
 use crate::parallel::map_seeds;
 use crate::script::{START_TIME, Script};
 
 /// Returns the key of a hash that only hosts 1 and 2 store.
 fn start_with_hash(fields: usize, bug: Option<Bug>) -> (Script, String) {
-    let script = start("N=2", bug);
+    let script = start_available("N=2", bug);
     let (topology, node) = (script.fetch_topology(0), script.find_node(0));
     let map = PartitionMap::new(PARTITIONS, 1).unwrap();
     let is_remote = |key: &String| {

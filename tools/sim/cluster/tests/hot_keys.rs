@@ -10,7 +10,6 @@ use coronet_net::report::ReportKind;
 use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::ObjectRef;
-use coronet_server::node::RespSettings;
 use coronet_sim::Latency;
 use coronet_sim_cluster::Reply;
 use coronet_sim_cluster::cluster::conditions::run_crowds;
@@ -57,11 +56,18 @@ fn crowds_find_seeded_bugs() {
 /// The nodes have their default settings, and engines with room for large values.
 pub fn start(setting: &str, bug: Option<Bug>) -> Script {
     let script = Script::start_prepared(setting, 3600, bug, |world| {
-        world.resp_settings = RespSettings::default();
+        world.use_default_resp_settings();
         world.use_default_blind_writes();
         world.use_large_engines();
     });
     set_delay(&script, 200);
+    script
+}
+
+/// Redis commands are plain requests.
+pub fn start_available(setting: &str, bug: Option<Bug>) -> Script {
+    let mut script = start(setting, bug);
+    script.world.choose_availability();
     script
 }
 
@@ -125,18 +131,19 @@ fn waiting_transactions_share_their_rounds_and_each_gets_its_own_number() {
     }
 }
 
-/// The first transaction waits for a slow promise, while a plain write passes it. That happens for about
-/// one key in ten.
+/// The promises for the first condition are slow, and a plain write passes them.
 #[test]
 fn operation_joins_no_round_that_has_begun() {
     check_trap("N=3", Bug::RiderJoinsLate, |script| {
-        [0, 1].into_iter().for_each(|to| script.world.peer_network.slow_down(2, to, 40));
-        (0..150).all(|key| {
-            script.redis(0, &format!("SET {key} old"));
-            script.world.run_for(Duration::from_millis(100));
+        script.world.choose_availability();
+        (0..20).for_each(|key| drop(script.redis(0, &format!("SET {key} old"))));
+        script.world.run_for(START_TIME);
+        [1, 2].into_iter().for_each(|from| script.world.peer_network.slow_down(from, 0, 100));
+        (0..20).all(|key| {
             let (first, last) = (format!("SET {key} x IFEQ none"), format!("SET {key} x NX GET"));
             let later = async {
-                script.send_redis(0, &format!("SET {key} new")).await;
+                script.world.sim.node_env("clients").sleep(Duration::from_millis(2)).await;
+                script.send_redis(1, &format!("SET {key} new")).await;
                 script.send_redis(0, &last).await
             };
             script.world.sim.block_on(join(script.send_redis(0, &first), later)).1 == "new"
@@ -200,7 +207,7 @@ fn leader_without_progress_returns_forwarded_operations_as_busy() {
 #[test]
 fn blind_writes_of_a_contended_key_are_combined_and_leave_no_siblings() {
     for (bytes, crowd) in [(10, 60), (40 << 10, 18)] {
-        let script = start("N=3", None);
+        let script = start_available("N=3", None);
         // Each node's crowd arrives during its first write, so it stores two values on three replicas.
         set_delay(&script, 5000);
         let commands = Vec::from_iter((0..crowd).map(|it| format!("SET hot {it:0bytes$}")));
@@ -310,24 +317,23 @@ fn waiting_mutations_of_a_large_set_are_replicated_together() {
     assert!((1..60).contains(&sum_counter(&script, "node.deltas_merged")));
 }
 
-/// SREM reads first, and sends the context.
 #[test]
 fn redis_removals_from_a_large_set_are_replicated_together() {
-    let script = start("N=3", None);
+    let script = start_available("N=3", None);
     fill_set(&script);
     script.world.sim.run_for(START_TIME);
-    let commands = Vec::from_iter((0..120).map(|it| format!("SREM set member{}", it / 2)));
+    let commands = Vec::from_iter((0..120).map(|it| format!("SREM set member{it}")));
     let (replies, deltas) = rush(&script, 1, &commands, "node.deltas_merged");
-    assert_eq!(replies.iter().map(|it| it.parse::<u64>().unwrap()).sum::<u64>(), 60);
+    assert_eq!(replies.iter().map(|it| it.parse::<u64>().unwrap()).sum::<u64>(), 120);
     assert!((1..60).contains(&deltas), "{deltas}");
     assert_eq!(script.redis(1, "SREM set absent"), "0");
-    assert_eq!(script.redis(2, "SCARD set"), "740");
+    assert_eq!(script.redis(2, "SCARD set"), "680");
 }
 
 /// Host 0 has missed that the members were added again, and a new one.
 #[test]
 fn group_of_removals_also_removes_what_its_replica_has_missed() {
-    let script = start("N=3", None);
+    let script = start_available("N=3", None);
     fill_set(&script);
     script.world.sim.run_for(START_TIME);
     script.world.peer_network.slow_down(1, 0, 500);
@@ -384,9 +390,9 @@ fn waiting_reads_of_a_large_set_share_a_read_and_each_gets_its_own_member() {
     }
 }
 
-/// Host 0 lags, so every read of the replicas merges two copies.
+/// Host 0 lags, so every round merges two copies.
 #[test]
-fn redis_removals_share_their_reads_while_the_replicas_differ() {
+fn redis_removals_share_their_rounds_while_the_replicas_differ() {
     let script = start("N=3", None);
     fill_set(&script);
     script.world.sim.run_for(START_TIME);
@@ -394,9 +400,9 @@ fn redis_removals_share_their_reads_while_the_replicas_differ() {
     script.world.peer_network.slow_down(2, 0, 20);
     assert_eq!(script.redis(1, "SADD set member800"), "1");
     let commands = Vec::from_iter((681..=800).rev().map(|it| format!("SREM set member{it}")));
-    let (replies, requests) = rush(&script, 1, &commands, COORDINATED);
+    let (replies, writes) = rush(&script, 1, &commands, "engine.writes");
     assert_eq!(replies, ["1"; 120]);
-    assert!(requests < 40, "{requests}");
+    assert!(writes < 120, "{writes}");
     assert_eq!(script.redis(2, "SCARD set"), "681");
 }
 
@@ -404,6 +410,7 @@ fn redis_removals_share_their_reads_while_the_replicas_differ() {
 #[test]
 fn request_shares_no_read_that_has_begun() {
     check_trap("N=3", Bug::ReaderJoinsLate, |script| {
+        script.world.choose_availability();
         fill_set(script);
         script.world.sim.run_for(START_TIME);
         [1, 2].into_iter().for_each(|from| script.world.peer_network.slow_down(from, 0, 150));
@@ -419,7 +426,7 @@ fn request_shares_no_read_that_has_begun() {
 /// Host 0 lacks a write that all removals have read, which may be an increment of their fields.
 #[test]
 fn removals_of_fields_share_the_lookup_of_a_replica_that_lags() {
-    let script = start("N=3", None);
+    let script = start_available("N=3", None);
     let fields = Vec::from_iter((0..800).map(|field| format!("field{field} x")));
     script.redis(0, &format!("HSET hash {}", fields.join(" ")));
     script.world.sim.run_for(START_TIME);
@@ -502,7 +509,7 @@ fn slow_large_reads_start_only_if_they_can_finish_and_the_rest_is_refused_at_onc
 /// The last write of host 0 waits for the window while one of host 1 passes it.
 #[test]
 fn write_that_has_become_late_while_it_waited_is_busy() {
-    let script = &start("N=3", None);
+    let script = &start_available("N=3", None);
     set_delay(script, 400_000);
     let env = &script.world.sim.node_env("clients");
     let value = "x".repeat(512 << 10);

@@ -10,7 +10,7 @@ use coronet_net::codec::{
 use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestFlags, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
-use coronet_server::node::RespSettings;
+use coronet_sim::Latency;
 use coronet_sim_cluster::Reply;
 use futures_util::future::{join, join_all};
 
@@ -19,15 +19,15 @@ use crate::script::{START_TIME, Script};
 const LINEARIZABLE: [(&str, &str); 1] = [("linearizable", "yes")];
 
 /// The nodes have their default settings.
-fn start(setting: &str, bug: Option<Bug>) -> Script {
+pub fn start(setting: &str, bug: Option<Bug>) -> Script {
     Script::start_prepared(setting, 3600, bug, |world| {
-        world.resp_settings = RespSettings::default();
+        world.use_default_resp_settings();
         world.use_default_blind_writes();
     })
 }
 
 /// The history must end well, but not with the bug.
-fn check_trap(setting: &str, bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
+pub fn check_trap(setting: &str, bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
     assert!(ends_well(&mut start(setting, None)));
     if cfg!(debug_assertions) {
         assert!(!ends_well(&mut start(setting, Some(bug))), "{bug}");
@@ -35,7 +35,7 @@ fn check_trap(setting: &str, bug: Bug, ends_well: impl Fn(&mut Script) -> bool) 
 }
 
 /// Sends two commands through two nodes, the second after this delay.
-fn race(script: &Script, first: &str, delay: Duration, second: &str) {
+pub fn race(script: &Script, first: &str, delay: Duration, second: &str) {
     let env = script.world.sim.node_env("clients");
     let delayed = async {
         env.sleep(delay).await;
@@ -45,7 +45,7 @@ fn race(script: &Script, first: &str, delay: Duration, second: &str) {
 }
 
 /// Whether 30 simultaneous increments through all nodes get as many numbers.
-fn are_numbers_unique(script: &Script, commands: [&str; 2]) -> bool {
+pub fn are_numbers_unique(script: &Script, commands: [&str; 2]) -> bool {
     let env = &script.world.sim.node_env("clients");
     let increments = (0..30).map(|client| async move {
         env.sleep(Duration::from_micros(client as u64 * 50)).await;
@@ -84,6 +84,30 @@ fn lifetime_has_one_winner_although_its_clients_have_waited_for_a_silent_node() 
 }
 
 #[test]
+fn each_increment_gets_a_number_of_its_own_unless_availability_is_chosen() {
+    check_trap("N=3", Bug::RedisIsPlain, |script| are_numbers_unique(script, ["INCR k"; 2]));
+    let choices = [("w", "1"), ("w", "available"), ("r", "available"), ("conflicts", "lww")];
+    for choice in choices {
+        let script = &mut start("N=3", None);
+        script.alter_default_keyspace(&[choice]);
+        assert!(!are_numbers_unique(script, ["INCR k"; 2]), "{choice:?}");
+        assert_eq!(script.redis(0, "GET k"), "30", "{choice:?}");
+    }
+}
+
+#[test]
+fn other_clients_stay_writable_where_redis_commands_are_refused() {
+    let script = &mut start("N=3", None);
+    script.cut_off(0);
+    script.settle();
+    let refusal = script.world.sim.block_on(script.exchange_redis(0, "SET k v"));
+    assert!(refusal.starts_with("-NOREPLICAS"), "{refusal}");
+    assert_eq!(put(script, &[], b"v", Quorum::AVAILABLE).header.status, Status::Ok);
+    script.redis(0, "CORONET.PUT k chosen W available");
+    assert_eq!(script.redis(0, "CORONET.GET k R one"), "chosen");
+}
+
+#[test]
 fn transaction_reads_the_lifetime_that_its_round_has_stored() {
     let script = start("N=3", None);
     let inside = script.redis(0, "MULTI\nSET k v EX 100\nPEXPIRETIME k\nEXEC");
@@ -92,7 +116,7 @@ fn transaction_reads_the_lifetime_that_its_round_has_stored() {
 }
 
 #[test]
-fn redis_client_misses_no_acknowledged_write_unless_the_operator_has_asked_for_sloppy() {
+fn redis_client_misses_no_acknowledged_write_unless_the_operator_has_chosen_availability() {
     let is_never_stale = |script: &mut Script| {
         (0..10).for_each(|key| drop(script.redis(1, &format!("SET {key} old"))));
         script.cut_off(0);
@@ -106,24 +130,12 @@ fn redis_client_misses_no_acknowledged_write_unless_the_operator_has_asked_for_s
             !is_set || found.starts_with('-') || found.contains("new")
         })
     };
-    check_trap("N=1, Sloppy", Bug::RespIsSloppy, is_never_stale);
+    check_trap("N=1, Sloppy", Bug::RedisIsPlain, is_never_stale);
     assert!(!is_never_stale(&mut Script::start_world("N=1, Sloppy", 3600)));
 }
 
 #[test]
-fn logout_is_not_undone_by_the_simultaneous_save_of_its_session() {
-    check_trap("N=3", Bug::DeletionPassesConditions, |script| {
-        (0..60).all(|key| {
-            script.redis(0, &format!("SET {key} old"));
-            let delay = Duration::from_micros(key * key);
-            race(script, &format!("SET {key} new XX"), delay, &format!("DEL {key}"));
-            script.redis(2, &format!("GET {key}")) == "$-1"
-        })
-    });
-}
-
-#[test]
-fn plain_set_wins_against_the_conditional_one_that_has_missed_it() {
+fn set_is_not_hidden_behind_a_condition_on_the_value_that_it_replaces() {
     let plain_set_wins = |script: &mut Script| {
         let mut even = script.world.normal_conditions;
         (even.delay, even.late) = (200, 0);
@@ -142,13 +154,29 @@ fn plain_set_wins_against_the_conditional_one_that_has_missed_it() {
             script.redis(2, &format!("GET {key}")) == "reset"
         })
     };
-    check_trap("N=3", Bug::IssuerNotAwaited, plain_set_wins);
-    check_trap("N=3", Bug::PromiseAwaitsNoSync, plain_set_wins);
+    check_trap("N=3", Bug::RedisIsPlain, plain_set_wins);
+}
+
+#[test]
+fn round_sees_the_commit_that_waits_for_its_sync() {
+    check_trap("N=3", Bug::PromiseAwaitsNoSync, |script| {
+        let slow = Latency { sync: Latency::default().sync * 20, slow: 0, ..Latency::default() };
+        script.world.hosts.iter().for_each(|host| host.env.disk().set_latency(slow.clone()));
+        let (script, env) = (&*script, &script.world.sim.node_env("clients"));
+        (0..100).all(|key| {
+            let increments = join_all((0..3).map(async |host| {
+                env.sleep(Duration::from_micros(5 * key * key * host)).await;
+                script.send_redis(host as usize, &format!("INCR {key}")).await
+            }));
+            BTreeSet::from_iter(script.world.sim.block_on(increments)).len() == 3
+        })
+    });
 }
 
 #[test]
 fn single_replica_orders_plain_increments_with_transactions() {
     check_trap("N=1", Bug::LoneRoundHasSteps, |script| {
+        script.world.choose_availability();
         (0..10).all(|_| are_numbers_unique(script, ["INCR k", "MULTI\nINCR k\nEXEC"]))
     });
 }
@@ -156,6 +184,7 @@ fn single_replica_orders_plain_increments_with_transactions() {
 #[test]
 fn keyspace_has_its_order_on_all_nodes_once_the_switch_is_acknowledged() {
     check_trap("N=3", Bug::SwitchNotAwaited, |script| {
+        script.world.choose_availability();
         assert!(!are_numbers_unique(script, ["INCR before"; 2]));
         let slow_down = |factor| {
             (1..3).for_each(|to| script.world.peer_network.slow_down(0, to, factor));
@@ -183,7 +212,6 @@ fn replica_that_is_cut_off_serves_no_read_of_a_linearizable_keyspace() {
 #[test]
 fn only_equal_copies_that_have_not_expired_spare_a_read_its_round() {
     let script = &mut start("N=3", None);
-    script.alter_default_keyspace(&LINEARIZABLE);
     let get = |script: &Script, command| {
         let count_confirmed = || {
             script.read_counter(2, "cluster.fast_requests")
@@ -196,7 +224,7 @@ fn only_equal_copies_that_have_not_expired_spare_a_read_its_round() {
     script.redis(0, "SET k old");
     script.settle();
     assert_eq!(get(script, "GET k"), ("old".into(), 1));
-    assert_eq!(get(script, "GET absent"), ("$-1".into(), 1));
+    assert_eq!(get(script, "GET absent"), ("$-1".into(), 0));
     assert_eq!(get(script, "GET brief"), ("$-1".into(), 0));
     script.world.peer_network.cut(0, 2);
     script.redis(0, "SET k new");
@@ -309,6 +337,7 @@ fn ordered_write_waits_for_more_replicas_on_request_and_never_for_fewer() {
 #[test]
 fn replica_that_lags_does_not_refuse_a_mutation_for_a_value_that_is_gone() {
     check_trap("N=3", Bug::StaleCopyDecidesType, |script| {
+        script.world.choose_availability();
         script.redis(0, "SET k text");
         script.world.run_for(START_TIME);
         (1..3).for_each(|from| script.world.peer_network.slow_down(from, 0, 200));

@@ -245,8 +245,8 @@ fn increments_that_have_missed_an_earlier_set_count() {
 }
 
 #[test]
-fn assignment_removes_the_increments_that_only_its_write_overlaps() {
-    check_trap(Bug::ReadBeforeWriteTooSmall, |script| {
+fn assignment_removes_the_increments_that_a_read_of_the_keyspace_would_miss() {
+    crate::order::check_trap("N=3", Bug::RedisIsPlain, |script| {
         script.alter_default_keyspace(&[("r", "1"), ("w", "2")]);
         script.world.peer_network.cut(1, 0);
         script.world.peer_network.cut(0, 1);

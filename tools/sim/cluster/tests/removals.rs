@@ -29,7 +29,7 @@ fn increment_field(script: &Script, times: usize, w: Quorum) {
     }
 }
 
-/// Runs a command on host 0, with a flood between its read of [`KEY`] and its write.
+/// Runs a command on host 0, with a flood after each read of [`KEY`].
 fn run_overtaken_command(script: &Script, words: &[&str]) -> String {
     let limits = Limits::default();
     let config = FrontEndConfig { limits, partitions: PARTITIONS };
@@ -40,14 +40,12 @@ fn run_overtaken_command(script: &Script, words: &[&str]) -> String {
     let context = ReadContext { now: now(), writes_are_ordered: false };
     assert_eq!(front_end.read_requests(input.as_bytes(), context), input.len());
     let mut frames = front_end.take_frames();
-    let mut refusals = 0;
     while let Ok(ParseOutcome::Frame { frame, consumed }) =
         RequestFrame::parse_from(FrameSource::ThisProcess, &frames, limits.max_frame)
     {
         let request = Request::decode(&frame, &limits).unwrap();
         let mut reply = script.call(0, &request, &RequestHeader::new(request.op(), 0));
         reply.header.request_id = frame.header.request_id;
-        refusals += usize::from(reply.header.status == Status::Error(ErrorCode::Changed));
         if matches!(request, Request::Get { key: KEY }) {
             // As in a read during a flood, which finds that the replicas differ.
             reply.header.flags = ReplyFlags::REPAIRED;
@@ -60,7 +58,6 @@ fn run_overtaken_command(script: &Script, words: &[&str]) -> String {
         front_end.read_replies(&mut replies, now());
         frames = [frames[consumed..].to_vec(), front_end.take_frames()].concat();
     }
-    assert_eq!(refusals, 1);
     let mut output = Vec::new();
     front_end.drain_output(&mut output);
     String::from_utf8(output).unwrap()
@@ -106,12 +103,15 @@ fn run_overtaken_second_step(script: &Script, request: &Request<'_>) -> Status {
 #[test]
 fn blind_removal_spares_the_increments_that_overtake_its_second_step() {
     let value = Mutation::remove_fields(["field"]).encode();
-    for request in [
-        Request::Delete(DeleteBody { key: KEY, context: &[] }),
-        Request::Mutate(PutBody { key: KEY, context: &[], value: &value }),
-    ] {
-        let script = Script::start();
-        assert_eq!(run_overtaken_second_step(&script, &request), Status::Error(ErrorCode::InDoubt));
-        assert!(script.has_value(KEY));
-    }
+    let request = Request::Mutate(PutBody { key: KEY, context: &[], value: &value });
+    let script = Script::start();
+    assert_eq!(run_overtaken_second_step(&script, &request), Status::Error(ErrorCode::InDoubt));
+    assert!(script.has_value(KEY));
+}
+
+/// Its round reads the replicas, so it has no second step.
+#[test]
+fn blind_deletion_succeeds_amid_a_flood_of_increments() {
+    let request = Request::Delete(DeleteBody { key: KEY, context: &[] });
+    assert_eq!(run_overtaken_second_step(&Script::start(), &request), Status::Ok);
 }

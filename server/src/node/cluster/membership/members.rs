@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coronet_lsm::CompactionPolicy;
 use coronet_lsm::env::Nanos;
-use coronet_probe::{Mark, mark};
+use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::gossip::ROUND_MICROS;
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget};
 use coronet_ring::gossip::liveness::Liveness;
@@ -33,7 +33,18 @@ const GOSSIP_INTERVAL: Duration = Duration::from_micros(ROUND_MICROS);
 /// A conflict expires after 30 s, unless an exchange of gossip with the node confirms it.
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Whether an initial node must fetch what another one has stored before the cluster began.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Filling {
+    /// There is no placement yet.
+    Undecided,
+    /// It must, and its partitions are not durably marked as incomplete yet.
+    Unmarked,
+    Settled,
+}
+
 pub struct Members {
+    filling: Filling,
     me: NodeId,
     /// N of a keyspace without a definition.
     default_n: u8,
@@ -64,7 +75,9 @@ impl Members {
             }
             None => Gossip::new(me, bootstrap),
         };
+        let is_founding = gossip.topology().is_none() && !seeded(Bug::EmptyFounderCounts);
         Ok(Members {
+            filling: if is_founding { Filling::Undecided } else { Filling::Settled },
             me: id,
             default_n: config.replicas,
             gossip,
@@ -239,6 +252,10 @@ impl Members {
         let is_overloaded = coordination.is_overloaded() || secondaries.has_overloaded_core();
         self.bar = coordination.links().find_bar();
         let is_rejected = coordination.links().is_rejected() || self.bar.is_some();
+        if self.filling == Filling::Undecided && self.topology().is_some() {
+            let is_unfilled = self.gossip.can_lack_earlier_data();
+            self.filling = if is_unfilled { Filling::Unmarked } else { Filling::Settled };
+        }
         let describe = |member: &Member| MemberView {
             node: member.id,
             is_reachable: self.is_alive(member.id, coordination.links(), now)
@@ -276,8 +293,19 @@ impl Members {
             missing,
             is_overloaded,
             is_rejected,
+            is_unfilled: self.is_unfilled(),
         });
         true
+    }
+
+    /// Whether the partitions still have to be marked for a rebuild. A restart would forget that, so
+    /// the view is not saved meanwhile.
+    pub fn is_unfilled(&self) -> bool {
+        self.filling == Filling::Unmarked
+    }
+
+    pub(super) fn on_marked_for_rebuild(&mut self) {
+        self.filling = Filling::Settled;
     }
 
     /// The view that the control core sends to the data cores.

@@ -124,6 +124,10 @@ impl<E: NodeEnv> Membership<E> {
         has_changed.then(|| self.members.placement_view())
     }
 
+    pub(super) fn on_marked_for_rebuild(&mut self) {
+        self.members.on_marked_for_rebuild();
+    }
+
     /// Adds a definition to the view, from where gossip spreads it.
     pub(super) fn define_keyspace(
         &mut self,
@@ -161,6 +165,9 @@ impl<E: NodeEnv> Membership<E> {
     pub(super) fn save_view(&mut self, admission: &Admission) {
         // A new directory stays free to join a cluster until its bootstrap is complete.
         if self.members.topology().is_none() && self.config.stored.view.is_none() {
+            return;
+        }
+        if self.members.is_unfilled() {
             return;
         }
         let Some(save) = self.saves.start_save() else { return };

@@ -124,6 +124,9 @@ impl StoredView {
             _ => {}
         }
         let adopted = Self::adopt(stored, &mut config.bootstrap, config.replicas)?;
+        if has_links && config.stored.view.is_some() && adopted.snapshot.is_none() {
+            config.me.cleaned = 1;
+        }
         Ok(StoredView { identity: has_links.then_some(identity), ..adopted })
     }
 

@@ -1,6 +1,6 @@
 //! Delays the reply to CREATE until the other nodes serve the keyspace, so that the client can use
-//! it on any of them. Likewise the reply to an ALTER that makes a keyspace linearizable, so that the
-//! order holds for all later requests.
+//! it on any of them. The reply to ALTER waits until they have stored the definition, too. One that
+//! makes a keyspace linearizable needs all of them, so that the order holds for all later requests.
 //!
 //! The definition travels by gossip. To find out whether it has arrived, this node requests sums of
 //! the new keyspace on every data core of every reachable node; a core without the definition
@@ -18,7 +18,7 @@ use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap}
 use crate::node::NodeEnv;
 use crate::node::cluster::coordination::{Coordination, OutgoingRequest, RpcPurpose};
 use crate::node::cluster::membership::Members;
-use crate::node::keyspaces::{LINEARIZABLE, Rollout};
+use crate::node::keyspaces::{LINEARIZABLE, Rollout, STORED_VERSION};
 use crate::node::message::ReplyAddress;
 
 /// After 2 s the client gets its reply without agreement; the remaining nodes receive the
@@ -32,15 +32,34 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Awaited {
     Keyspace,
-    /// The keyspace as a linearizable one.
-    Order,
+    /// At least this version of its definition, which they have stored.
+    Version(u64),
+    /// Likewise, as a linearizable keyspace.
+    Order(u64),
 }
 
-/// The other nodes that are reachable, or have data.
+impl Awaited {
+    fn is_shown_by(self, response: &Reply) -> bool {
+        let find = |name| match response {
+            Reply::Counters(facts) => facts.iter().find(|it| it.0 == name).map(|it| it.1),
+            _ => Some(0),
+        };
+        // Release 0.2.0 reports no version.
+        let has_stored = |version| find(STORED_VERSION).is_none_or(|stored| stored >= version);
+        match self {
+            // A replica checks for an incomplete partition only in a keyspace that it has.
+            Awaited::Keyspace => {
+                matches!(response, Reply::LeafSums(_) | Reply::Refused(ReplicaError::Incomplete))
+            }
+            Awaited::Version(version) => has_stored(version),
+            Awaited::Order(version) => has_stored(version) && find(LINEARIZABLE) > Some(0),
+        }
+    }
+}
+
+/// All other members: one without data coordinates requests, too.
 pub(super) fn list_serving(members: &Members) -> impl Iterator<Item = &Member> {
-    let placed = members.topology().map(|known| known.nodes()).unwrap_or_default();
-    let is_serving = move |id| members.is_reachable(id) || placed.contains(&id);
-    members.iter().filter(move |member| member.id != members.me() && is_serving(member.id))
+    members.iter().filter(|member| member.id != members.me())
 }
 
 /// A definition that waits for the other nodes.
@@ -76,7 +95,8 @@ impl<E: NodeEnv> Agreements<E> {
     ) {
         let now = self.env.now();
         let first_check = now.after(CHECK_INTERVAL / 2);
-        let timeout = if awaited == Awaited::Order { SWITCH_TIMEOUT } else { AGREEMENT_TIMEOUT };
+        let timeout =
+            if matches!(awaited, Awaited::Order(_)) { SWITCH_TIMEOUT } else { AGREEMENT_TIMEOUT };
         let cores = list_serving(members).flat_map(|member| {
             (0..member.cores).map(|core| ((member.id, CoreId(core)), first_check))
         });
@@ -100,11 +120,11 @@ impl<E: NodeEnv> Agreements<E> {
     ) {
         let now = self.env.now();
         for mut agreement in std::mem::take(&mut self.waiting) {
-            let needs_all = agreement.awaited == Awaited::Order;
+            let needs_all = matches!(agreement.awaited, Awaited::Order(_));
             agreement.pending.retain(|(node, _), _| needs_all || members.is_reachable(*node));
             if needs_all && !agreement.pending.is_empty() && now >= agreement.deadline {
                 let text = "the keyspace is not linearizable on all nodes yet: repeat the command \
-                            while `coronet status` shows all nodes";
+                            while `coronet status` shows all nodes, and none with a full disk";
                 agreement.reply_to.send_error(&self.env, ErrorCode::InDoubt, text);
                 continue;
             }
@@ -137,7 +157,7 @@ impl<E: NodeEnv> Agreements<E> {
         let Ok(map) = PartitionMap::new(self.partitions, member.cores) else { return };
         let call = match awaited {
             Awaited::Keyspace => Call::SumLeaves { known_total: Some(0) },
-            Awaited::Order => Call::DescribeKeyspace,
+            Awaited::Version(_) | Awaited::Order(_) => Call::DescribeKeyspace,
         };
         let request = OutgoingRequest {
             cycle,
@@ -162,16 +182,8 @@ impl<E: NodeEnv> Agreements<E> {
         core: CoreId,
         response: &Reply,
     ) {
-        let served = match response {
-            // A replica checks for an incomplete partition only in a keyspace that it has.
-            Reply::LeafSums(_) | Reply::Refused(ReplicaError::Incomplete) => Awaited::Keyspace,
-            Reply::Counters(flags) if flags.iter().any(|it| it.0 == LINEARIZABLE && it.1 > 0) => {
-                Awaited::Order
-            }
-            _ => return,
-        };
         for agreement in &mut self.waiting {
-            if (agreement.keyspace, agreement.awaited) == (keyspace, served) {
+            if agreement.keyspace == keyspace && agreement.awaited.is_shown_by(response) {
                 agreement.pending.remove(&(from, core));
             }
         }

@@ -4,7 +4,7 @@
 //! what a command makes of them, and owns their rollout to the data cores and the waiting clients.
 //!
 //! Guarantees: a change is acknowledged only once it is durable on this node and all its data cores
-//! serve it; a CREATE also waits up to 2 s for the other nodes, and the switch to a linearizable
+//! serve it; it also waits up to 2 s for the other nodes, and the switch to a linearizable
 //! keyspace needs all of them ([`agreement`]). A new name needs a majority of the nodes, and the
 //! voters choose its definition ([`creations`]). The name of a dropped keyspace is used again only
 //! on request, once all nodes have deleted it ([`reuse`]).
@@ -220,13 +220,13 @@ impl<E: NodeEnv> Schema<E> {
                 let save = membership.request_save();
                 membership.announce_keyspace(id, links);
                 let members = membership.members();
-                let is_switch =
-                    members.keyspace(id).is_some_and(|it| is_switch_requested(request, it))
-                        && !seeded(Bug::SwitchNotAwaited);
-                let awaited = match request.action {
+                let awaited = members.keyspace(id).and_then(|it| match request.action {
                     KeyspaceAction::Create => Some(Awaited::Keyspace),
-                    _ => is_switch.then_some(Awaited::Order),
-                };
+                    _ if !is_switch_requested(request, it) => Some(Awaited::Version(it.version)),
+                    _ => {
+                        Some(Awaited::Order(it.version)).filter(|_| !seeded(Bug::SwitchNotAwaited))
+                    }
+                });
                 match awaited {
                     Some(it) => {
                         self.agreements.reply_when_agreed(reply_to, (id, it), save, members)

@@ -92,7 +92,7 @@ impl<E: NodeEnv> Explainer<E> {
         if keyspace.is_linearizable(&self.context) {
             return format!("a strict majority of N = {n}, in a linearizable keyspace");
         }
-        let defaults = keyspace.quorum_defaults(conn.is_redis());
+        let defaults = keyspace.quorum_defaults();
         let options = self.context.build_put_options(header, defaults, self.context.env().now());
         let (name, quorum) = match header.op.is_write() {
             true => ("W", options.quorum),
@@ -100,7 +100,9 @@ impl<E: NodeEnv> Explainer<E> {
         };
         let mode = if options.mode == QuorumMode::Strict { "strict" } else { "sloppy" };
         match quorum.count_required(n) {
-            _ if header.flags.contains(RequestFlags::LINEARIZABLE) => {
+            _ if header.flags.contains(RequestFlags::LINEARIZABLE)
+                || keyspace.needs_round(&self.context, header, conn.is_redis()) =>
+            {
                 format!("a strict majority of N = {n}")
             }
             Some(_) if quorum == QuorumSize::AVAILABLE => {

@@ -245,6 +245,14 @@ impl<E: NodeEnv> Connections<E> {
         }
     }
 
+    /// Closes a connection at once. Its further input and its replies are dropped.
+    pub fn close_unread(&self, id: ConnId) {
+        count(&self.context.counters().connections_timed_out);
+        self.remove_connection(id);
+        self.table.record_eviction(id);
+        self.context.env().output_ready();
+    }
+
     pub fn remove_connection(&self, id: ConnId) -> Option<Connection> {
         let conn = self.table.remove(id)?;
         if let Some(access) = self.access.get() {

@@ -212,11 +212,15 @@ impl<E: NodeEnv> Context<E> {
         self.env.send(to, CoreMessage::Control(ControlMessage::Propose(Box::new(request))));
     }
 
-    pub fn has_peers(&self) -> bool {
+    /// Whether this node is its whole cluster. It then orders all requests without rounds.
+    #[inline]
+    pub fn is_alone(&self) -> bool {
         let sets = self.replica_sets.borrow();
-        sets.member_count() != 1
-            || sets.topology().is_none_or(|known| known.table().nodes().len() > 1)
-            || self.can_have_imports()
+        sets.member_count() == 1 && sets.topology().is_some_and(|it| it.table().nodes().len() == 1)
+    }
+
+    pub fn has_peers(&self) -> bool {
+        !self.is_alone() || self.can_have_imports()
     }
 
     pub fn is_write_target(&self, leaf: Subpartition, replication: Replication) -> bool {

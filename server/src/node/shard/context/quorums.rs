@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::{ErrorCode, Quorum, RequestFlags, RequestHeader};
+use coronet_net::{ErrorCode, Quorum, RequestHeader};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::put::PutCoordinator;
@@ -62,8 +62,6 @@ pub(in crate::node::shard) struct QuorumDefaults {
     pub n: u8,
     /// R and W; `None`: a majority of the replicas.
     pub quorums: Option<(u8, u8)>,
-    /// The request is that of a Redis client.
-    pub is_redis: bool,
 }
 
 impl QuorumDefaults {
@@ -76,12 +74,15 @@ impl QuorumDefaults {
         to_quorum_size(Quorum::DEFAULT, self.quorums.map(|(_, w)| w), self.n)
     }
 
-    /// Whether two writes overlap, while a read can miss them.
-    fn can_write_overlap_more(self) -> bool {
-        let Some((r, w)) = self.quorums else { return false };
-        let majority = self.n / 2 + 1;
-        let [r, w] = [r, w].map(|it| if it == Quorum::AVAILABLE.0 { majority } else { it });
-        w >= majority && r.saturating_add(w) <= self.n
+    /// Whether the keyspace, or else the request, asks to be served without a majority.
+    pub fn is_below_majority(self, named: Quorum, replicas: usize) -> bool {
+        let quorum = match named {
+            Quorum::DEFAULT if self.has_available() => return true,
+            Quorum::DEFAULT => self.to_write_quorum(),
+            named => to_quorum_size(named, None, self.n),
+        };
+        quorum == QuorumSize::AVAILABLE
+            || quorum.count_required(replicas).is_some_and(|count| count <= replicas / 2)
     }
 }
 
@@ -115,28 +116,11 @@ pub(in crate::node::shard) fn compute_deadline(header: &RequestHeader, arrived: 
 }
 
 impl<E: NodeEnv> Context<E> {
-    /// The mode of a request that names none.
-    #[inline]
-    pub fn resolve_mode(&self, defaults: QuorumDefaults) -> QuorumMode {
-        let is_strict = defaults.is_redis
-            && !self.resp.get().has_chosen_mode
-            && !defaults.has_available()
-            && !seeded(Bug::RespIsSloppy);
-        if is_strict { QuorumMode::Strict } else { self.live.get().quorum_mode }
-    }
-
     pub fn resolve_read_quorum(
         &self,
         header: &RequestHeader,
         defaults: QuorumDefaults,
     ) -> QuorumSize {
-        if header.flags.contains(RequestFlags::BEFORE_WRITE)
-            && header.r == Quorum::DEFAULT
-            && defaults.can_write_overlap_more()
-            && !seeded(Bug::ReadBeforeWriteTooSmall)
-        {
-            return QuorumSize::AVAILABLE;
-        }
         to_quorum_size(header.r, defaults.quorums.map(|(r, _)| r), defaults.n)
     }
 
@@ -149,7 +133,7 @@ impl<E: NodeEnv> Context<E> {
     ) -> GetRequest {
         GetRequest {
             quorum: self.resolve_read_quorum(header, defaults),
-            mode: header.consistency.mode.unwrap_or_else(|| self.resolve_mode(defaults)),
+            mode: header.consistency.mode.unwrap_or(self.live.get().quorum_mode),
             monotonic: header.consistency.monotonic,
             deadline: compute_deadline(header, arrived),
             hedge_at: to_micros(now.after(HEDGE_DELAY)),
@@ -166,7 +150,7 @@ impl<E: NodeEnv> Context<E> {
         PutOptions {
             quorum: to_quorum_size(header.w, defaults.quorums.map(|(_, w)| w), defaults.n),
             min_racks: header.consistency.racks,
-            mode: header.consistency.mode.unwrap_or_else(|| self.resolve_mode(defaults)),
+            mode: header.consistency.mode.unwrap_or(self.live.get().quorum_mode),
             durability: header.consistency.durability.unwrap_or(self.live.get().durability),
             deadline: compute_deadline(header, arrived),
             apply_timeout: u64::try_from(APPLY_TIMEOUT.as_micros()).unwrap_or(u64::MAX),

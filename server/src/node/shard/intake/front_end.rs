@@ -10,19 +10,13 @@ use crate::node::shard::connections::Connection;
 use crate::node::{ConnId, NodeEnv};
 
 impl<E: NodeEnv> Intake<E> {
-    pub fn set_atomic_transactions(&self, is_required: bool) {
-        self.needs_atomic_transactions.set(is_required);
-    }
-
     pub(super) fn new_front_end(&self, protocol: FrontEndProtocol) -> FrontEnd {
         let partitions = self.context.partition_map().partitions();
         let config = FrontEndConfig { limits: *self.context.wire_limits(), partitions };
         let seed = [self.context.env().random(), self.context.env().random()];
         let mut front_end = FrontEnd::new(protocol, config, seed);
         front_end.pass_on_lifetimes();
-        if self.needs_atomic_transactions.get() {
-            front_end.require_atomic_transactions();
-        }
+        front_end.limit_transactions(self.context.resp_settings().transactions);
         if self.resp.is_held() {
             front_end.hold_commands();
         }

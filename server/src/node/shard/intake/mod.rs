@@ -3,7 +3,8 @@
 //! [`Intake`] cuts `frames` from the input, through a `front_end` for HTTP and Redis clients,
 //! replies to HELLO and passes the other requests on. It owns the policy for old clients and two
 //! reused buffers. It admits large requests by their length (`uploads`), and detects `floods`.
-//! After a start, [`Startup`] holds requests back until the node can serve them.
+//! After a start, [`Startup`] holds requests back until the node can serve them. After one of the
+//! core's `stalls`, it closes the connections whose requests it cannot date.
 //!
 //! Invariant: the requests of a connection start in the order of their arrival, and none starts
 //! while the connection is at one of its limits, except the one that ends the refusals of a holdup.
@@ -12,12 +13,13 @@ mod floods;
 mod frames;
 mod front_end;
 mod resp;
+mod stalls;
 mod startup;
 mod uploads;
 
 pub(super) use startup::Startup;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -33,6 +35,7 @@ use crate::node::shard::store::EngineReader;
 use crate::node::{ConnId, NodeEnv, OutputState};
 use floods::{Flood, add_debt, limit_debt};
 use resp::RespClients;
+use stalls::Stalls;
 
 pub(super) struct Intake<E: NodeEnv> {
     context: Rc<Context<E>>,
@@ -40,7 +43,7 @@ pub(super) struct Intake<E: NodeEnv> {
     connections: Rc<Connections<E>>,
     requests: Rc<Requests<E>>,
     startup: Rc<Startup<E>>,
-    needs_atomic_transactions: Cell<bool>,
+    stalls: Stalls<E>,
     flood: Flood,
     resp: RespClients<E>,
     /// The engine keys of a group of requests; reused, so that a prefetch does not allocate.
@@ -63,7 +66,7 @@ impl<E: NodeEnv> Intake<E> {
             connections: Rc::clone(connections),
             requests: Rc::clone(requests),
             startup: Rc::clone(startup),
-            needs_atomic_transactions: Cell::new(false),
+            stalls: Stalls::new(context, connections),
             flood: Flood::default(),
             resp: RespClients::new(context, connections),
             prefetch_keys: RefCell::default(),
@@ -73,6 +76,10 @@ impl<E: NodeEnv> Intake<E> {
 
     pub fn resp(&self) -> &RespClients<E> {
         &self.resp
+    }
+
+    pub fn tick(&self, now: Nanos) {
+        self.stalls.tick(now);
     }
 
     pub fn identify_client(&self, conn: ConnId, origin: &dyn Fn() -> ClientOrigin) {
@@ -88,6 +95,9 @@ impl<E: NodeEnv> Intake<E> {
     pub fn connect_front_end(&self, conn: ConnId, protocol: FrontEndProtocol) {
         count(&self.context.counters().connections_opened);
         let now = self.context.env().now();
+        if self.stalls.is_recent(now) {
+            return self.connections.close_unread(conn);
+        }
         let front_end = self.new_front_end(protocol);
         self.connections.table().insert(conn, Connection::with_front_end(now, front_end));
     }
@@ -115,8 +125,9 @@ impl<E: NodeEnv> Intake<E> {
     }
 
     pub fn receive_input(&self, id: ConnId, bytes: &[u8]) {
-        let Some(mut conn) = self.connections.table().get(id) else { return };
         let now = self.context.env().now();
+        self.stalls.detect(now);
+        let Some(mut conn) = self.connections.table().get(id) else { return };
         add(&self.context.counters().bytes_received, bytes.len() as u64);
         conn.record_arrival(now);
         conn.record_upload_progress(bytes.len(), now);
@@ -234,11 +245,12 @@ impl<E: NodeEnv> Intake<E> {
     }
 
     pub fn take_output(&self, id: ConnId, into: &mut Vec<u8>) -> OutputState {
+        let now = self.context.env().now();
+        self.stalls.detect(now);
         let Some(mut conn) = self.connections.table().get(id) else {
             return OutputState { close_after: true, ..OutputState::default() };
         };
         let before = into.len();
-        let now = self.context.env().now();
         conn.translate_replies(self.engine.wall_micros_at(now));
         conn.drain_output(into);
         conn.record_progress(now);

@@ -169,8 +169,8 @@ impl<E: NodeEnv> Acceptor<E> {
         };
         let engine_key = self.to_engine_key(&register.key);
         let ballot = register.ballot;
-        let options =
-            self.build_options(RegisterWrite { entry: (id, register), is_answered: true });
+        let commit = RegisterWrite { entry: (id, register.clone()), is_answered: true };
+        let options = self.build_options(commit);
         update_replica(&Rc::clone(&self.store), engine_key, options, move |writer, key, stored| {
             self.confirm_ballot(ballot)?;
             // The commit may rest on the accept of a replica that has lost its disk since, and
@@ -178,7 +178,12 @@ impl<E: NodeEnv> Acceptor<E> {
             if self.store.registers().count_listings() != self.listings {
                 return Err(ReplicaError::Outdated);
             }
-            writer.merge_object(key, stored, object)
+            if stored != Some(&object) {
+                return writer.merge_object(key, stored, object);
+            }
+            // The sync of the register covers the copy, and needs no room on a full disk.
+            self.store.queue_response(self.store.registers().write(id, &register)?, self.rpc_id);
+            Ok(object)
         });
     }
 

@@ -32,7 +32,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::Answer;
 use coronet_ring::rpc::{Call, Durability, MAX_MONOTONIC_INLINE_BYTES, ReplicaError, Reply};
 
-use crate::node::keyspaces::LINEARIZABLE;
+use crate::node::keyspaces::{LINEARIZABLE, STORED_VERSION};
 use crate::node::message::RespNews;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, write_engine_key};
@@ -158,11 +158,12 @@ impl<E: NodeEnv> Replica<E> {
                 Acceptor::new(&self.store, keyspace, &request).decide_alone(request.key, *round);
             }
             Call::DescribeKeyspace => {
-                // An earlier definition that is still being applied would undo the switch.
-                let is_switched = keyspace.is_linearizable(&self.context)
-                    && !self.store.keyspaces().is_applying();
-                let flag = (LINEARIZABLE.to_owned(), is_switched.into());
-                self.context.send_reply(rpc_id, Reply::Counters(vec![flag]));
+                let version = self.store.keyspaces().find_lasting_version(&keyspace);
+                let is_switched =
+                    keyspace.is_linearizable(&self.context) && version == keyspace.version;
+                let facts = [(LINEARIZABLE, is_switched.into()), (STORED_VERSION, version)];
+                let facts = facts.map(|(name, value)| (name.to_owned(), value));
+                self.context.send_reply(rpc_id, Reply::Counters(facts.into()));
             }
             Call::Sums(sums) => {
                 SumsHandler { store: Rc::clone(&self.store), keyspace, partition }

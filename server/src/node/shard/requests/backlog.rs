@@ -167,7 +167,6 @@ impl<E: NodeEnv> Requests<E> {
             key: routed.key.key.to_vec(),
             w: request.header.w,
             consistency: request.header.consistency,
-            is_redis: reply.to.route.is_redis(),
         });
         let mut queue = self.backlog.0.borrow_mut();
         let max_wait = queue.pace().limit_expected_wait(measure_timeout(reply));
@@ -206,7 +205,7 @@ impl<E: NodeEnv> Requests<E> {
             && replaces
             && !others.into_iter().any(|flag| request.header.flags.contains(flag))
             && !reply.to.route.is_linearizable()
-            && !keyspace.is_linearizable(&self.context)
+            && !keyspace.needs_round(&self.context, request.header, reply.to.route.is_redis())
     }
 
     /// Whether another replica is to issue a write. It needs a token to fail over, and one that asks
@@ -218,7 +217,7 @@ impl<E: NodeEnv> Requests<E> {
         if !is_ordered || request.token.is_none() || !self.is_blind_overwrite(routed, reply) {
             return false;
         }
-        let defaults = keyspace.quorum_defaults(reply.to.route.is_redis());
+        let defaults = keyspace.quorum_defaults();
         let quorum = self.context.build_put_options(request.header, defaults, request.now).quorum;
         let peers = &self.context.replicas(key.leaf, keyspace.replication()).replicas;
         quorum.count_required(peers.len()) > Some(1)

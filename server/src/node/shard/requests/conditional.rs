@@ -1,5 +1,6 @@
-//! Passes requests to a proposer: conditional writes, linearizable reads, and the requests for the
-//! keys of a linearizable keyspace, whose reads try [without one](super::read) first.
+//! Passes requests to a proposer: conditional writes, linearizable reads, deletions without a
+//! context, Redis commands, and the requests for the keys of a linearizable keyspace. The reads of the
+//! last two try [without one](super::read) first.
 
 use std::rc::Rc;
 
@@ -7,10 +8,8 @@ use crate::node::request::Order;
 use coronet_net::codec::Request;
 use coronet_net::front_end::KeyOrder;
 use coronet_net::{ErrorCode, Quorum};
-use coronet_probe::{Bug, seeded};
-use coronet_ring::quorum::QuorumMode;
+use coronet_ring::KeyspaceId;
 use coronet_ring::rpc::operation::{Operation, Write};
-use coronet_ring::{KeyspaceId, Topology};
 
 use super::agreed::Agreement;
 use super::proposal::Proposal;
@@ -21,7 +20,7 @@ use crate::node::shard::context::{Context, compute_deadline};
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::{OpenKeyspace, Store};
-use crate::node::{NodeEnv, PendingReply};
+use crate::node::{NodeEnv, PendingReply, to_micros};
 
 pub(super) struct Conditionals<E: NodeEnv> {
     context: Rc<Context<E>>,
@@ -45,26 +44,18 @@ impl<E: NodeEnv> Conditionals<E> {
         }
     }
 
-    /// Which Redis commands of a keyspace have one order with its conditional writes.
+    /// `None` if the Redis commands of the keyspace must succeed without a majority.
     pub(super) fn find_key_order(&self, id: KeyspaceId) -> Option<KeyOrder> {
         let keyspace = self.store.keyspaces().get(id)?;
-        let defaults = keyspace.quorum_defaults(true);
+        let is_ordered = self.context.is_alone()
+            || keyspace.is_linearizable(&self.context)
+            || keyspace.can_order_redis(&self.context, Quorum::DEFAULT);
         let replicas = self.context.count_replicas(keyspace.replication());
-        let required = defaults.to_write_quorum().count_required(replicas).unwrap_or(1);
-        let is_above_majority = required > replicas / 2 + 1;
-        let count = Quorum(u8::try_from(required).ok()?);
-        let w = if is_above_majority { count } else { Quorum::MAJORITY };
-        if keyspace.is_linearizable(&self.context) {
-            return Some(KeyOrder { w, is_total: true });
-        }
-        let sets = self.context.replica_sets();
-        let is_strict =
-            self.context.resolve_mode(defaults) == QuorumMode::Strict && !defaults.has_available();
-        let needs_majority = (is_strict || sets.member_count() == 1) && required > replicas / 2;
-        let is_moving = sets.topology().and_then(Topology::other_table).is_some();
-        let is_ordered =
-            needs_majority && sets.topology().is_some() && !seeded(Bug::DeletionPassesConditions);
-        is_ordered.then_some(KeyOrder { w, is_total: replicas == 1 && !is_moving })
+        let required = keyspace.quorum_defaults().to_write_quorum().count_required(replicas);
+        let above_majority = required.filter(|count| *count > replicas / 2 + 1);
+        let w =
+            above_majority.and_then(|count| count.try_into().ok()).map_or(Quorum::MAJORITY, Quorum);
+        is_ordered.then_some(KeyOrder { w })
     }
 
     #[inline(never)]
@@ -95,7 +86,8 @@ impl<E: NodeEnv> Conditionals<E> {
         if is_plain && matches!(request.body, Request::Get { .. }) {
             return self.reads.execute_get(routed, reply, out);
         }
-        let write = Proposal { store: &self.store, routed, reply }.build_write()?;
+        let write =
+            Proposal { store: &self.store, routed, reply, is_agreed: false }.build_write()?;
         let is_script = write.as_ref().is_some_and(Write::is_script);
         // Only that front end checks the setting and the rights.
         if is_script && !reply.to.route.is_redis() {
@@ -108,6 +100,25 @@ impl<E: NodeEnv> Conditionals<E> {
         Ok(ReplyState::Pending)
     }
 
+    /// Runs a DELETE that [is ordered](super::agreed::can_order_deletion). The other half of its time
+    /// is for a plain one, in case the round finds no majority.
+    pub(super) fn execute_deletion(
+        &self,
+        routed: &RoutedRequest<'_, E>,
+        reply: &mut PendingReply,
+    ) -> Result<ReplyState, RequestError> {
+        reply.to.route.order = Order::Implied;
+        let write =
+            Proposal { store: &self.store, routed, reply, is_agreed: false }.build_write()?;
+        let mut request = build_request(routed, reply, write);
+        request.deadline = request.deadline.midpoint(to_micros(routed.request.now));
+        if let Some(ReplyTo::Client(client)) = &mut request.client {
+            client.prefix = routed.request.frame.to_vec();
+        }
+        self.router.start_proposer(request);
+        Ok(ReplyState::Pending)
+    }
+
     /// Runs a MUTATE that needs [agreement](super::agreed).
     pub(super) fn execute_mutation(
         &self,
@@ -116,7 +127,8 @@ impl<E: NodeEnv> Conditionals<E> {
         agreement: Agreement,
     ) -> Result<ReplyState, RequestError> {
         reply.to.route.order = Order::Implied;
-        let write = Proposal { store: &self.store, routed, reply }.build_write()?;
+        let write =
+            Proposal { store: &self.store, routed, reply, is_agreed: true }.build_write()?;
         let mut request = build_request(routed, reply, write);
         if let (Some(ReplyTo::Client(client)), Agreement::BeforeSpread) =
             (&mut request.client, agreement)

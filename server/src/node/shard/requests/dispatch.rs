@@ -5,12 +5,12 @@ use std::rc::Rc;
 use crate::node::request::Order;
 use coronet_net::codec::{DeleteBody, PutBody, Request, RouteReply};
 use coronet_net::{
-    ErrorCode, FrameSource, FrameWriter, ParseOutcome, RequestFlags, RequestFrame, Status,
+    ErrorCode, FrameSource, FrameWriter, Op, ParseOutcome, RequestFlags, RequestFrame, Status,
 };
 use coronet_probe::{Bug, seeded};
 
 use super::Requests;
-use super::agreed::choose_agreement;
+use super::agreed::{can_order_deletion, choose_agreement};
 use super::router::RoutedRequest;
 use super::write::Pass;
 use crate::node::message::ReplyAddress;
@@ -19,10 +19,10 @@ use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::OpenKeyspace;
 use crate::node::{ControlMessage, NodeEnv, PendingReply};
 
-/// A mutation that is being spread has had its round.
+/// A write that runs a second time has had its round.
 fn can_order(request: &DecodedRequest<'_>, reply: &PendingReply) -> bool {
     let is_write = request.header.op.is_write();
-    reply.to.route.order != Order::Agreed
+    reply.to.route.order == Order::Unordered
         && !seeded(if is_write { Bug::OrderedWriteIsPlain } else { Bug::OrderedReadIsPlain })
 }
 
@@ -36,12 +36,7 @@ impl<E: NodeEnv> Requests<E> {
         out: &mut Vec<u8>,
     ) -> ReplyState {
         let state = self.dispatch_request(request, reply, out).unwrap_or_else(|error| {
-            let error = if reply.to.route.order == Order::Agreed {
-                RequestError::not_spread()
-            } else {
-                error
-            };
-            reply.write_error(&error, out);
+            reply.write_error(&error.after_round(reply.to.route.order), out);
             ReplyState::Written
         });
         if state == ReplyState::Pending {
@@ -89,7 +84,11 @@ impl<E: NodeEnv> Requests<E> {
             | Request::Mutate(_)
             | Request::Restore(_)
             | Request::Delete(_)
-                if keyspace.is_linearizable(&self.context) && can_order(request, reply) =>
+                if keyspace.needs_round(
+                    &self.context,
+                    request.header,
+                    reply.to.route.is_redis(),
+                ) && can_order(request, reply) =>
             {
                 self.conditionals.execute(request, keyspace, reply, out)
             }
@@ -108,10 +107,16 @@ impl<E: NodeEnv> Requests<E> {
                     Some(key) => {
                         let routed = RoutedRequest { request, keyspace, key };
                         if request.header.flags.contains(RequestFlags::GIVEN_TOKEN)
-                            && reply.to.route.order != Order::Agreed
+                            && reply.to.route.order == Order::Unordered
                             && let Some(agreement) = choose_agreement(&self.context, &routed)
                         {
                             return self.conditionals.execute_mutation(&routed, reply, agreement);
+                        }
+                        if request.header.op == Op::Delete
+                            && reply.to.route.order == Order::Unordered
+                            && can_order_deletion(&self.context, &routed)
+                        {
+                            return self.conditionals.execute_deletion(&routed, reply);
                         }
                         self.writes.execute_write(&routed, reply, Pass::First)
                     }

@@ -88,16 +88,17 @@ impl<E: NodeEnv> Lists<E> {
         }
     }
 
-    /// In a linearizable keyspace a listing sees all writes that were acknowledged before it.
-    fn resolve_quorum(&self, header: &RequestHeader, keyspace: &OpenKeyspace<E>) -> QuorumSize {
-        let quorum = self.context.resolve_read_quorum(header, keyspace.quorum_defaults(false));
+    /// For a client whose requests are ordered, a listing sees all writes that were acknowledged before it.
+    fn resolve_quorum(
+        &self,
+        header: &RequestHeader,
+        keyspace: &OpenKeyspace<E>,
+        is_ordered: bool,
+    ) -> QuorumSize {
+        let quorum = self.context.resolve_read_quorum(header, keyspace.quorum_defaults());
         let replicas = self.context.count_replicas(keyspace.replication());
         let is_small = quorum.count_required(replicas).is_some_and(|it| it <= replicas / 2);
-        if is_small && keyspace.is_linearizable(&self.context) {
-            QuorumSize::Quorum
-        } else {
-            quorum
-        }
+        if is_small && is_ordered { QuorumSize::Quorum } else { quorum }
     }
 
     pub(super) fn execute_list(
@@ -127,7 +128,11 @@ impl<E: NodeEnv> Lists<E> {
                     after: (!start.last_key.is_empty()).then(|| start.last_key.to_vec()),
                 },
                 limit: list.page_limit,
-                quorum: self.resolve_quorum(request.header, keyspace),
+                quorum: self.resolve_quorum(
+                    request.header,
+                    keyspace,
+                    keyspace.needs_round(&self.context, request.header, reply.to.route.is_redis()),
+                ),
                 conflicts: resolve_conflict_policy(request.header, keyspace.conflicts),
                 wall_millis: self.engine.wall_micros() / 1000,
                 deadline: compute_deadline(request.header, reply.to.arrived),

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use crate::node::overload::transit;
-use coronet_lsm::env::TaskClass;
+use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::codec::{KeyList, MultiGetWriter};
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, Status};
 use coronet_probe::{Bug, seeded};
@@ -58,6 +58,8 @@ struct MultiGet<E: NodeEnv> {
     /// Number of keys in the next batch.
     batch_keys: usize,
     acks: Option<AckSummary>,
+    /// The start of the batch. The client sees the values that were live then.
+    read_at: Nanos,
 }
 
 pub(super) struct MultiGets<E: NodeEnv> {
@@ -99,7 +101,7 @@ impl<E: NodeEnv> MultiGets<E> {
             reply: reply.clone(),
             request: self.context.build_get_request(
                 header,
-                keyspace.quorum_defaults(reply.to.route.is_redis()),
+                keyspace.quorum_defaults(),
                 arrived,
                 request.now,
             ),
@@ -111,6 +113,7 @@ impl<E: NodeEnv> MultiGets<E> {
             batch_keys: MAX_BATCH_KEYS,
             keys: keys.iter().map(<[u8]>::to_vec).collect(),
             acks: None,
+            read_at: request.now,
         };
         let multi_gets = Rc::clone(self);
         self.context
@@ -149,6 +152,7 @@ impl<E: NodeEnv> MultiGets<E> {
         let count = multi_get.remaining.len().min(multi_get.batch_keys);
         let indexes: Vec<u16> = multi_get.remaining.drain(..count).collect();
         let now = self.context.env().now();
+        multi_get.read_at = now;
         let request = GetRequest {
             hedge_at: to_micros(now.after(HEDGE_DELAY)),
             failover_at: to_micros(now.after(READ_FAILOVER_DELAY)),
@@ -245,12 +249,17 @@ impl<E: NodeEnv> MultiGets<E> {
             };
             bytes += own_copy.iter().flatten().map(Vec::len).sum::<usize>();
             match (path, own_copy) {
-                (ReadPath::Alone, Some(object)) => self.send_own_copy(reply_to, object),
-                (ReadPath::Alone, None) if replicas.replicas.len() == 1 => {
+                (ReadPath::Alone, own_copy) if replicas.replicas.len() == 1 => {
                     let mut engine_key = Vec::new();
                     write_engine_key(partition, &key, &mut engine_key);
-                    disk_reads.push((reply_to, engine_key));
+                    match own_copy {
+                        Some(object) => {
+                            self.send_only_copy(&keyspace, &engine_key, reply_to, object)
+                        }
+                        None => disk_reads.push((reply_to, engine_key)),
+                    }
                 }
+                (ReadPath::Alone, Some(object)) => self.send_own_copy(reply_to, object),
                 (_, own_copy) => {
                     let operation = Operation::Get { request: request.clone(), own_copy };
                     self.router.start_coordinator(reply_to, &keyspace, hashed, operation);
@@ -267,7 +276,7 @@ impl<E: NodeEnv> MultiGets<E> {
 
     /// Reads the only copies of some keys. `bytes`: already read for the batch.
     async fn read_keys_from_disk(
-        &self,
+        self: &Rc<Self>,
         keyspace: &OpenKeyspace<E>,
         mut reads: Vec<(ReplyTo, Vec<u8>)>,
         mut bytes: usize,
@@ -283,7 +292,7 @@ impl<E: NodeEnv> MultiGets<E> {
                 bytes += len;
                 largest = largest.max(len);
                 if transit::has_room(self.context.env(), object.as_deref(), || reply_to.core()) {
-                    self.send_own_copy(reply_to, object);
+                    self.send_only_copy(keyspace, &keys[at], reply_to, object);
                 } else {
                     self.refuse_key(reply_to, ReplicaError::Busy);
                 }
@@ -295,6 +304,27 @@ impl<E: NodeEnv> MultiGets<E> {
             count = (MAX_BATCH_BYTES / largest).clamp(1, MAX_DISK_READ_KEYS);
         }
         reads.into_iter().for_each(|(to, _)| self.refuse_key(to, ReplicaError::Busy));
+    }
+
+    fn send_only_copy(
+        self: &Rc<Self>,
+        keyspace: &OpenKeyspace<E>,
+        engine_key: &[u8],
+        reply_to: ReplyTo,
+        object: Option<Vec<u8>>,
+    ) {
+        let Some(latest) =
+            self.store.latest().find_extension(keyspace, engine_key, object.as_deref())
+        else {
+            return self.send_own_copy(reply_to, object);
+        };
+        let multi_gets = Rc::clone(self);
+        self.context.env().spawn(TaskClass::Foreground, async move {
+            match multi_gets.store.latest().confirm(latest).await {
+                Ok(object) => multi_gets.send_own_copy(reply_to, object),
+                Err(error) => multi_gets.refuse_key(reply_to, to_replica_error(&error)),
+            }
+        });
     }
 
     fn send_own_copy(&self, reply_to: ReplyTo, object: Option<Vec<u8>>) {
@@ -355,7 +385,7 @@ impl<E: NodeEnv> MultiGets<E> {
                             &multi_get.reply,
                             hash,
                             multi_get.conflicts,
-                            self.context.env().now(),
+                            multi_get.read_at,
                         );
                         let object = object.as_deref();
                         if !multi_get.is_linearizable {

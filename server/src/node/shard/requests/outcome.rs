@@ -4,6 +4,7 @@ use crate::node::request::Order;
 use coronet_lsm::Seq;
 use coronet_net::codec::{Cursor, ListEntry, ListPageWriter, PutReply};
 use coronet_net::{ErrorCode, FrameWriter, Op, ReplyHeader, Status};
+use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::outcome::{Page, RequestOutcome};
 use coronet_ring::quorum::AckSummary;
 use coronet_ring::rpc::{CoordinationError, ReplicaError, strip_note};
@@ -30,11 +31,8 @@ impl<E: NodeEnv> Requests<E> {
         if client.reply.to.conn == SHARED_CONN {
             return self.reads.shared().on_outcome(&client.reply, outcome);
         }
-        if client.reply.to.op == Op::Mutate.to_u8()
-            && !client.prefix.is_empty()
-            && matches!(outcome, RequestOutcome::Written { .. })
-        {
-            return self.writes.spread_mutation(&client.prefix, client.reply.clone());
+        if let Some(order) = choose_second_pass(&client, &outcome) {
+            return self.writes.repeat_after_round(&client, order);
         }
         if matches!(&outcome, RequestOutcome::Failed(CoordinationError::InDoubt { .. })) {
             count(&self.context.counters().in_doubt);
@@ -82,6 +80,7 @@ impl<E: NodeEnv> Requests<E> {
         let build_header =
             |status, acks: &AckSummary| client.reply.build_quorum_header(status, acks, now);
         let write_failure = |error: &RequestError, acks: &AckSummary, out: &mut Vec<u8>| {
+            let error = &error.clone().after_round(client.reply.to.route.order);
             write_error(out, &build_header(error.code.into(), acks), error);
         };
         let is_linearizable = client.reply.to.route.is_linearizable();
@@ -97,9 +96,6 @@ impl<E: NodeEnv> Requests<E> {
                 {
                     write_failure(&RequestError::damaged_verdict(), acks, out);
                 }
-            }
-            RequestOutcome::Failed(error) if client.reply.to.route.order == Order::Agreed => {
-                write_failure(&RequestError::not_spread(), &count_known_acks(error), out);
             }
             RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::TooOld))
                 if has_aged_here(&client.reply, now) =>
@@ -168,6 +164,22 @@ impl<E: NodeEnv> Requests<E> {
         count(&self.context.counters().in_doubt);
         let text = "the deadline passed before the write was durable: retry with the same token";
         self.connections.send_error(&ack.reply, &RequestError::new(ErrorCode::InDoubt, text));
+    }
+}
+
+/// For a write that has retained its frame during a round: how it goes on as a plain one.
+fn choose_second_pass(client: &ClientReply, outcome: &RequestOutcome) -> Option<Order> {
+    let op = Op::from_u8(client.reply.to.op).filter(|_| !client.prefix.is_empty())?;
+    match (op, outcome) {
+        (Op::Mutate, RequestOutcome::Written { .. }) => Some(Order::Agreed),
+        (Op::Delete, _) if seeded(Bug::DeletionNeedsMajority) => None,
+        (Op::Delete, RequestOutcome::Failed(error)) => match error {
+            CoordinationError::InDoubt { .. }
+            | CoordinationError::Refused(ReplicaError::TooOld) => Some(Order::AbandonedInDoubt),
+            CoordinationError::Refused(it) if it.is_final() || *it == ReplicaError::Busy => None,
+            _ => Some(Order::Abandoned),
+        },
+        _ => None,
     }
 }
 

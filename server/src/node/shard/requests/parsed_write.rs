@@ -9,7 +9,7 @@ use coronet_ring::causality::update::{Attempt, Change, WriteKind};
 use coronet_ring::rpc::{ClientWrite, PutOptions, PutRequest};
 use coronet_ring::{CausalContext, Expiry, Token};
 
-use crate::node::{Operation, PendingReply};
+use crate::node::Operation;
 
 /// A client's write without its value.
 pub(super) struct ParsedWrite {
@@ -75,12 +75,10 @@ pub(super) fn is_touch(header: &RequestHeader) -> bool {
 }
 
 /// A token that the application has chosen is bound to its request, so that it can drop no other
-/// write. RESP sets the flag only to repeat an automatic token.
+/// write.
 #[inline]
-pub(super) fn must_bind_token(header: &RequestHeader, reply: &PendingReply) -> bool {
-    header.flags.contains(RequestFlags::GIVEN_TOKEN)
-        && !reply.to.route.is_redis()
-        && !seeded(Bug::TokenNotBound)
+pub(super) fn must_bind_token(header: &RequestHeader) -> bool {
+    header.flags.contains(RequestFlags::GIVEN_TOKEN) && !seeded(Bug::TokenNotBound)
 }
 
 pub(super) fn find_repetition(header: &RequestHeader) -> Option<Repetition> {

@@ -3,7 +3,6 @@
 use crate::node::request::Order;
 use coronet_net::codec::{DeleteBody, PutBody, Request};
 use coronet_net::{ErrorCode, Quorum, RequestFlags};
-use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::quorum::QuorumMode;
@@ -24,6 +23,8 @@ pub(super) struct Proposal<'a, E: NodeEnv> {
     pub store: &'a Store<E>,
     pub routed: &'a RoutedRequest<'a, E>,
     pub reply: &'a PendingReply,
+    /// The write is an [agreed](super::agreed) mutation, which reaches a larger quorum by a retry.
+    pub is_agreed: bool,
 }
 
 impl<E: NodeEnv> Proposal<'_, E> {
@@ -35,7 +36,7 @@ impl<E: NodeEnv> Proposal<'_, E> {
     pub(super) fn build_write(&self) -> Result<Option<Write>, RequestError> {
         let mut write = self.build_unbound()?;
         if let Some(write) = &mut write
-            && must_bind_token(self.routed.request.header, self.reply)
+            && must_bind_token(self.routed.request.header)
         {
             write.token = write.toggle_binding();
         }
@@ -69,11 +70,6 @@ impl<E: NodeEnv> Proposal<'_, E> {
         let counters = self.context().counters();
         count(if action == Some(Action::Delete) { &counters.deletes } else { &counters.puts });
         let mut terms = self.build_terms();
-        // A deletion or a touch leaves any plain value that it has missed.
-        terms.awaits_all = self.reply.to.route.is_redis()
-            && !terms.is_linearizable
-            && !matches!(action, Some(Action::Delete | Action::Touch))
-            && !seeded(Bug::IssuerNotAwaited);
         // RESP names a W for the commands that Redis clients know as plain ones.
         if self.reply.to.route.is_redis() && header.w != Quorum::DEFAULT {
             terms.is_dated = true;
@@ -100,7 +96,7 @@ impl<E: NodeEnv> Proposal<'_, E> {
             _ => (&counters.mutations, context.is_some()),
         };
         count(counter);
-        if terms.is_linearizable {
+        if !self.is_agreed {
             terms.spares_unseen = spares_unseen;
             terms.is_dated = !spares_unseen && !matches!(action, Action::Mutate(_));
             self.require_quorum(&mut terms)?;
@@ -125,7 +121,7 @@ impl<E: NodeEnv> Proposal<'_, E> {
     /// Adds what the request asks for beyond a majority, or refuses it.
     fn require_quorum(&self, terms: &mut Terms) -> Result<(), RequestError> {
         let RoutedRequest { request, keyspace, key } = *self.routed;
-        let defaults = keyspace.quorum_defaults(self.reply.to.route.is_redis());
+        let defaults = keyspace.quorum_defaults();
         let options = self.context().build_put_options(request.header, defaults, request.now);
         let options = PutOptions { mode: QuorumMode::Strict, ..options };
         let set = self.context().replicas(key.leaf, keyspace.replication());

@@ -1,7 +1,11 @@
 //! GET. A value in memory goes from the engine's bytes to the reply without an intermediate copy.
 //!
-//! In a linearizable keyspace, copies hold only chosen objects, and whatever a client has been told
-//! is on a majority. So equal copies of a majority are the current object, and need no round.
+//! For an ordered read, copies hold only chosen objects, and whatever a client has been told is on a
+//! majority. So equal copies of a majority are the current object, and need no round.
+//!
+//! But only a round ends a value: an extension may be on its way to the copies. The engine hides an
+//! expired object, so a read that finds no copy is a round, too. The only replica of a key instead
+//! looks for an extension that waits for its commit.
 
 mod shared;
 
@@ -15,6 +19,7 @@ use coronet_lsm::CachedRead;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::codec::GetReplyWriter;
 use coronet_net::{FrameWriter, ReplyHeader, Status};
+use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::data_types::{ExcerptCutter, Selection};
@@ -133,7 +138,7 @@ impl<E: NodeEnv> Reads<E> {
         let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;
         let mut get = self.context.build_get_request(
             request.header,
-            keyspace.quorum_defaults(reply.to.route.is_redis()),
+            keyspace.quorum_defaults(),
             reply.to.arrived,
             request.now,
         );
@@ -153,6 +158,7 @@ impl<E: NodeEnv> Reads<E> {
         let engine_key = &mut *self.engine_key.borrow_mut();
         engine_key.clear();
         write_engine_key(key.leaf.partition, key.key, engine_key);
+        let start = out.len();
         let read = keyspace.tree.get_cached(engine_key, |stored| {
             let excerpt = self.cut_excerpt(key.hash, stored, request.selection());
             let stored = excerpt.as_deref().or(stored);
@@ -165,7 +171,21 @@ impl<E: NodeEnv> Reads<E> {
         });
         let has_others = replicas.replicas.len() > 1;
         match read {
-            Ok(CachedRead::Done(Some(Ok(())))) => Ok(ReplyState::Written),
+            Ok(CachedRead::Done(Some(Ok(Status::NotFound))))
+                if !has_others
+                    && self.store.latest().has_uncommitted_write(key.leaf)
+                    && let Some(latest) = self.store.latest().find_live(keyspace, engine_key) =>
+            {
+                out.truncate(start);
+                let (reads, client) =
+                    (Rc::clone(self), request.build_client_reply(keyspace, key.hash, reply));
+                let now = request.now;
+                self.context.env().spawn(TaskClass::Foreground, async move {
+                    reads.reply_from_disk(&client, reads.store.latest().confirm(latest).await, now);
+                });
+                Ok(ReplyState::Pending)
+            }
+            Ok(CachedRead::Done(Some(Ok(_)))) => Ok(ReplyState::Written),
             Ok(CachedRead::Done(Some(Err(error)))) if !has_others || error.is_full_or_busy() => {
                 Err(error)
             }
@@ -286,7 +306,7 @@ impl<E: NodeEnv> Reads<E> {
         };
         let is_ordered = target.reply.to.route.is_linearizable();
         let tested_at = is_ordered.then(|| self.store.engine().wall_micros() / 1000);
-        if is_large || tested_at.zip(copy).is_some_and(|(now, copy)| has_expired_part(copy, now)) {
+        if is_large || tested_at.is_some_and(|now| can_have_expired(copy, now)) {
             return false;
         }
         self.router.start_fast_request(target, |batch| {
@@ -343,9 +363,17 @@ impl<E: NodeEnv> Reads<E> {
     async fn get_from_disk(&self, read: DiskRead<E>) {
         let DiskRead { keyspace, engine_key, client, request, needs_quorum } = read;
         let reply = &client.reply;
+        let started = self.context.env().now();
         let Some(request) = request else {
-            let stored = self.store.read_for_core(&keyspace.tree, &engine_key, reply.to.core).await;
-            return self.reply_from_disk(&client, stored);
+            let mut stored =
+                self.store.read_for_core(&keyspace.tree, &engine_key, reply.to.core).await;
+            if let Ok(copy) = &stored
+                && let Some(latest) =
+                    self.store.latest().find_extension(&keyspace, &engine_key, copy.as_deref())
+            {
+                stored = self.store.latest().confirm(latest).await;
+            }
+            return self.reply_from_disk(&client, stored, started);
         };
         let leaf = to_leaf(&engine_key);
         let key = HashedKey { key: to_user_key(&engine_key), hash: client.hash, leaf };
@@ -364,7 +392,7 @@ impl<E: NodeEnv> Reads<E> {
             && !self.store.is_incomplete(reply.partition, &keyspace)
         {
             if !needs_quorum {
-                return self.reply_from_disk(&client, Ok(stored));
+                return self.reply_from_disk(&client, Ok(stored), started);
             }
             let target = KeyTarget { keyspace: &keyspace, key, reply, conflicts: client.conflicts };
             if fences == read_fences()
@@ -377,14 +405,19 @@ impl<E: NodeEnv> Reads<E> {
         self.router.start_coordinator(client.into(), &keyspace, key, get);
     }
 
-    fn reply_from_disk(&self, client: &ClientReply, stored: coronet_lsm::Result<Option<Vec<u8>>>) {
+    /// Shows the values that were live at the start of the read.
+    fn reply_from_disk(
+        &self,
+        client: &ClientReply,
+        stored: coronet_lsm::Result<Option<Vec<u8>>>,
+        started: Nanos,
+    ) {
         let reply = &client.reply;
         if reply.is_expired(self.context.env().now()) {
             count(&self.context.counters().deadline_exceeded);
             return self.connections.send_error(reply, &RequestError::deadline_exceeded());
         }
-        let view =
-            self.build_object_view(reply, client.hash, client.conflicts, self.context.env().now());
+        let view = self.build_object_view(reply, client.hash, client.conflicts, started);
         self.connections.send_reply(reply, |out| {
             let to_error = |error| match error {
                 coronet_lsm::Error::Busy { .. } => RequestError::overloaded(),
@@ -402,10 +435,9 @@ impl<E: NodeEnv> Reads<E> {
     }
 }
 
-/// Only a round may end a value of a linearizable keyspace, by the earliest clock of its replicas.
-fn has_expired_part(copy: &[u8], now: u64) -> bool {
+fn can_have_expired(copy: Option<&[u8]>, now: u64) -> bool {
     let is_live = |object: ObjectRef<'_>| object.siblings().all(|it| !it.expiry.has_passed(now));
-    !ObjectRef::skim(copy).is_ok_and(is_live)
+    copy.map_or(!seeded(Bug::ReadEndsValue), |copy| !ObjectRef::skim(copy).is_ok_and(is_live))
 }
 
 /// Writes nothing if the stored object is damaged.
@@ -415,7 +447,7 @@ pub(super) fn write_reply(
     view: ObjectView,
     stored: Option<&[u8]>,
     out: &mut Vec<u8>,
-) -> Result<(), RequestError> {
+) -> Result<Status, RequestError> {
     let mut frame = FrameWriter::reply(out, header);
     match view.write_get_reply(stored, GetReplyWriter::new(frame.body())) {
         Ok(status) => {
@@ -426,7 +458,7 @@ pub(super) fn write_reply(
                 true => frame.finish_without_checksum(),
                 false => frame.finish(),
             };
-            Ok(())
+            Ok(status)
         }
         Err(error) => Err(RequestError::from_damaged_object(&error)),
     }

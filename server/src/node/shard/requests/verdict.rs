@@ -24,7 +24,7 @@ pub(super) fn write_verdict(
     let found = found.as_deref();
     let view = ObjectView { now: tested_at, ..view };
     if reply.to.op == Op::Get.to_u8() {
-        return write_reply(reply, header, view, found, out).ok();
+        return write_reply(reply, header, view, found, out).ok().map(drop);
     }
     if let Some(written) = written.as_ref().filter(|it| !it.script_reply.is_empty()) {
         let mut frame = FrameWriter::reply(out, header);

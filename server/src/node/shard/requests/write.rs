@@ -14,7 +14,7 @@ use crate::node::request::Order;
 use coronet_net::codec::Request;
 use coronet_net::{ErrorCode, RequestFlags};
 use coronet_ring::causality::object::count_actors;
-use coronet_ring::causality::repetition::toggle_binding;
+use coronet_ring::causality::repetition::{Repetition, toggle_binding};
 use coronet_ring::causality::retired::MAX_UNWORN_ACTORS;
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::touch;
@@ -116,13 +116,18 @@ impl<E: NodeEnv> Writes<E> {
             }
         };
         let mut write = self.parse_write(routed, context, reply)?;
-        if must_bind_token(request.header, reply) {
+        if must_bind_token(request.header) {
             write.token = write.token.map(|it| toggle_binding(&it, &write.to_change(value)));
         }
-        if reply.to.route.order == Order::Agreed {
-            write.kind = WriteKind::RetriedMutation;
-        } else if pass == Pass::First {
-            self.count_write(&write, value);
+        match reply.to.route.order {
+            Order::Unordered if pass == Pass::First => self.count_write(&write, value),
+            Order::Agreed => write.kind = WriteKind::RetriedMutation,
+            // Without a token, a leader that is late could apply the deletion a second time.
+            Order::AbandonedInDoubt if write.token.is_none() => {
+                return Err(RequestError::overloaded());
+            }
+            Order::AbandonedInDoubt => _ = write.repetition.get_or_insert(Repetition::Failover),
+            _ => {}
         }
         let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;
         let path = self.context.choose_write_path(&write.options, &replicas);
@@ -253,7 +258,7 @@ impl<E: NodeEnv> Writes<E> {
             replace: conflicts == Conflicts::LastWriteWins || blind_replace,
             options: self.context.build_put_options(
                 request.header,
-                keyspace.quorum_defaults(reply.to.route.is_redis()),
+                keyspace.quorum_defaults(),
                 reply.to.arrived,
             ),
             hash,

@@ -9,8 +9,8 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CompactionPolicy, Engine, Keyspace, KeyspaceOptions, Millis, ScanOptions};
-use coronet_net::ErrorCode;
 use coronet_net::front_end::is_database;
+use coronet_net::{ErrorCode, Quorum, RequestHeader};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
@@ -36,6 +36,8 @@ pub(in crate::node::shard) struct OpenKeyspace<E: NodeEnv> {
     pub name: String,
     /// See [`KeyspaceDefinition::generation`].
     pub generation: u64,
+    /// Of the definition; 0 without one.
+    pub version: u64,
     pub tree: TreeReader<E>,
     /// N of the definition; the topology may override it.
     pub n: u8,
@@ -60,8 +62,8 @@ impl<E: NodeEnv> OpenKeyspace<E> {
             || expiry.map_or(self.settings.ttl.is_some(), |expiry| expiry.has_passed(now.0))
     }
 
-    pub fn quorum_defaults(&self, is_redis: bool) -> QuorumDefaults {
-        QuorumDefaults { n: self.n, quorums: self.quorums, is_redis }
+    pub fn quorum_defaults(&self) -> QuorumDefaults {
+        QuorumDefaults { n: self.n, quorums: self.quorums }
     }
 
     /// Whether all requests for a key have one order.
@@ -69,6 +71,28 @@ impl<E: NodeEnv> OpenKeyspace<E> {
     pub fn is_linearizable(&self, context: &Context<E>) -> bool {
         self.settings.is_linearizable
             || (context.resp_settings().has_linearizable_databases && is_database(&self.name))
+    }
+
+    /// Whether a request goes to a proposer although it has not asked for that.
+    #[inline]
+    pub fn needs_round(
+        &self,
+        context: &Context<E>,
+        header: &RequestHeader,
+        is_redis: bool,
+    ) -> bool {
+        let named = || if header.op.is_write() { header.w } else { header.r };
+        self.is_linearizable(context)
+            || (is_redis && !context.is_alone() && self.can_order_redis(context, named()))
+    }
+
+    /// Whether nobody has chosen availability for a Redis command that names this R or W.
+    pub fn can_order_redis(&self, context: &Context<E>, named: Quorum) -> bool {
+        let replicas = context.count_replicas(self.replication());
+        !context.resp_settings().is_available
+            && self.conflicts != Conflicts::LastWriteWins
+            && !self.quorum_defaults().is_below_majority(named, replicas)
+            && !seeded(Bug::RedisIsPlain)
     }
 
     /// Whether concurrent writes of a key may be stored as one. A feed reports each of them.
@@ -107,6 +131,8 @@ pub(in crate::node::shard) struct Keyspaces<E: NodeEnv> {
     /// Definitions to apply, in the order of arrival.
     queue: RefCell<VecDeque<KeyspaceDefinition>>,
     is_applying: Cell<bool>,
+    /// The versions of the definitions on this node's disk.
+    stored_versions: RefCell<BTreeMap<KeyspaceId, u64>>,
     /// The first tick prepares the default tree, which opens without a definition.
     is_default_prepared: Cell<bool>,
     had_linearizable: Cell<bool>,
@@ -134,6 +160,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             id,
             name,
             generation: 0,
+            version: 0,
             tree,
             n,
             quorums: None,
@@ -151,6 +178,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             dropped: RefCell::default(),
             queue: RefCell::default(),
             is_applying: Cell::new(false),
+            stored_versions: RefCell::default(),
             is_default_prepared: Cell::new(false),
             had_linearizable: Cell::new(false),
             removals: Cell::new(0),
@@ -180,7 +208,7 @@ impl<E: NodeEnv> Keyspaces<E> {
 
     fn enqueue_definition(&self, definition: KeyspaceDefinition) {
         self.had_linearizable.update(|had| had || is_linearizable(&definition));
-        self.update_default_keyspace(&definition);
+        self.update_open_keyspace(&definition);
         self.queue.borrow_mut().push_back(definition);
     }
 
@@ -188,38 +216,54 @@ impl<E: NodeEnv> Keyspaces<E> {
         self.queue.borrow_mut().pop_front()
     }
 
-    /// Applies all that requests depend on to the default keyspace at once: it is
-    /// open from the start, and requests that arrive after the definition must follow it.
-    fn update_default_keyspace(&self, definition: &KeyspaceDefinition) {
-        if definition.id() != KeyspaceId::DEFAULT {
-            return;
-        }
+    /// Applies all that requests depend on at once, because those that arrive after the definition
+    /// must follow it. The engine's settings take a write to disk.
+    fn update_open_keyspace(&self, definition: &KeyspaceDefinition) {
+        let is_same = |open: &Rc<OpenKeyspace<E>>| {
+            !definition.dropped && open.generation == definition.generation()
+        };
+        let Some(open) = self.get(definition.id()).filter(is_same) else { return };
         let Ok(EngineSettings { ttl, feed_bytes, is_linearizable, .. }) =
             EngineSettings::parse(&definition.options)
         else {
             return; // `apply_definition` reports the error
         };
-        let mut default = self.default.borrow_mut();
         // Writes must wait for a feed that has run before the start, but not for a new one.
-        let is_first = default.quorums.is_none();
-        let feed_bytes = if is_first { feed_bytes } else { default.settings.feed_bytes };
-        *default = Rc::new(OpenKeyspace {
-            id: default.id,
-            name: default.name.clone(),
-            generation: 0,
-            tree: default.tree.clone(),
+        let is_first = open.quorums.is_none();
+        let feed_bytes = if is_first { feed_bytes } else { open.settings.feed_bytes };
+        self.serve(OpenKeyspace {
+            name: open.name.clone(),
+            version: definition.version,
+            tree: open.tree.clone(),
             n: definition.n,
             quorums: Some(read_quorums(definition)),
             conflicts: definition.conflicts,
-            settings: EngineSettings {
-                ttl,
-                feed_bytes,
-                is_linearizable,
-                ..default.settings.clone()
-            },
-            feed: default.feed.clone(),
-            client_data: Rc::clone(&default.client_data),
+            settings: EngineSettings { ttl, feed_bytes, is_linearizable, ..open.settings.clone() },
+            feed: open.feed.clone(),
+            client_data: Rc::clone(&open.client_data),
+            ..*open
         });
+    }
+
+    fn serve(&self, keyspace: OpenKeyspace<E>) {
+        match keyspace.id {
+            KeyspaceId::DEFAULT => *self.default.borrow_mut() = Rc::new(keyspace),
+            id => drop(self.others.borrow_mut().insert(id.0, Rc::new(keyspace))),
+        }
+    }
+
+    pub fn record_stored(&self, id: KeyspaceId, version: u64) {
+        self.stored_versions.borrow_mut().insert(id, version);
+    }
+
+    /// The version of the definition that this core serves, and would serve after a restart.
+    pub fn find_lasting_version(&self, keyspace: &OpenKeyspace<E>) -> u64 {
+        match seeded(Bug::SwitchNotStored) {
+            false => {
+                keyspace.version.min(*self.stored_versions.borrow().get(&keyspace.id).unwrap_or(&0))
+            }
+            true => keyspace.version,
+        }
     }
 
     #[inline]
@@ -386,10 +430,11 @@ impl<E: NodeEnv> Keyspaces<E> {
             None => None,
         };
         let has_feed = feed.is_some();
-        let keyspace = Rc::new(OpenKeyspace {
+        self.serve(OpenKeyspace {
             id,
             name: definition.name.clone(),
             generation,
+            version: definition.version,
             tree: TreeReader::new(tree),
             n: definition.n,
             quorums: Some(read_quorums(definition)),
@@ -398,10 +443,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             feed,
             client_data: self.get(id).map(|open| Rc::clone(&open.client_data)).unwrap_or_default(),
         });
-        match keyspace.id {
-            KeyspaceId::DEFAULT => *self.default.borrow_mut() = keyspace,
-            id => drop(self.others.borrow_mut().insert(id.0, keyspace)),
-        }
+        self.queue.borrow().iter().for_each(|later| self.update_open_keyspace(later));
         if has_feed {
             Ok(())
         } else {

@@ -23,6 +23,7 @@ mod ingestion;
 mod journal;
 mod key_locks;
 mod keyspaces;
+mod latest;
 mod leftovers;
 pub(crate) mod migrate;
 pub(super) mod prefix_scan;
@@ -250,6 +251,10 @@ impl<E: NodeEnv> Store<E> {
 
     pub fn quarantine(&self) -> &Quarantine<E> {
         &self.quarantine
+    }
+
+    pub fn latest(&self) -> latest::Latest<'_, E> {
+        latest::Latest(self)
     }
 
     pub fn registers(&self) -> &Registers<E> {

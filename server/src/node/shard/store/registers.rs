@@ -187,6 +187,16 @@ impl<E: NodeEnv> Registers<E> {
         self.last_changes[usize::from(leaf)].set(commit.seq());
     }
 
+    #[inline]
+    pub(super) fn find_last_change(&self, leaf: Subpartition) -> Seq {
+        self.last_changes[usize::from(leaf.first_leaf())].get()
+    }
+
+    /// A full disk takes the next steps on such a register, so that its round can end.
+    pub(super) fn has_proposal(&self, id: RegisterId) -> bool {
+        self.open.borrow().contains_key(&id) && !seeded(Bug::FullDiskBlocksLeaf)
+    }
+
     /// The register, if it is in memory, and it is durable with its ceiling and the copies of its leaf.
     pub fn find_durable(&self, id: RegisterId) -> Option<Register> {
         let last_change = self.last_changes[usize::from(id.leaf)].get();
@@ -220,7 +230,9 @@ impl<E: NodeEnv> Registers<E> {
         let proposal = register.find_proposal().map(|(object, _)| object);
         let mut batch = WriteBatch::new();
         id.stage_register(&mut batch, register);
-        if proposal.is_none_or(|it| ObjectRef::skim(it).is_ok_and(|it| it.is_deleted())) {
+        if self.has_proposal(id)
+            || proposal.is_none_or(|it| ObjectRef::skim(it).is_ok_and(|it| it.is_deleted()))
+        {
             batch.accept_when_full();
         }
         let commit = convert(self.tree()?.write(&batch, SyncMode::Durable))?;

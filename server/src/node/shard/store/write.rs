@@ -71,6 +71,9 @@ impl<E: NodeEnv> Store<E> {
         }
         if let Some((id, register)) = options.register {
             id.stage_register(batch, register);
+            if self.registers.has_proposal(*id) {
+                batch.accept_when_full();
+            }
         }
         let decoded = write.decode();
         let change = write.to_change(&self.reader, &decoded);

@@ -1,7 +1,8 @@
 //! Linearizability of one key under the commands of Redis, by the search of [`linear`](super::linear).
 //!
 //! A value is a number; a set is one whose bits are its members. A lifetime counts from the moment
-//! at which its command takes effect, so the search also follows the earliest possible time.
+//! that decides its command, so the search also follows the earliest possible time. Reads can see the
+//! old value after that moment, until the reply.
 
 use std::collections::BTreeSet;
 
@@ -53,6 +54,8 @@ struct State {
     expiry: (u64, u64),
     /// The last call has taken effect no earlier than this.
     now: u64,
+    /// The same for the decision of the last call other than a read, and for the last expiry.
+    decided: u64,
 }
 
 impl State {
@@ -64,8 +67,9 @@ impl State {
     fn apply(self, call: &Call, error: u64) -> Option<State> {
         let to_expiry = |lifetime: Option<u64>| {
             let latest = |time| call.end.unwrap_or(NEVER).saturating_add(time + error);
-            lifetime
-                .map_or((NEVER, NEVER), |it| ((self.now + it).saturating_sub(error), latest(it)))
+            lifetime.map_or((NEVER, NEVER), |it| {
+                ((self.decided + it).saturating_sub(error), latest(it))
+            })
         };
         let is_met = |condition| match condition {
             Condition::Always => true,
@@ -107,7 +111,7 @@ impl State {
 /// Describes the first call that no order can place. `error`: by how much an expiry may be off.
 pub fn find_violation(calls: &[Call], error: u64) -> Option<String> {
     assert!(calls.len() <= MAX_CALLS);
-    let start = State { placed: 0, value: None, expiry: (NEVER, NEVER), now: 0 };
+    let start = State { placed: 0, value: None, expiry: (NEVER, NEVER), now: 0, decided: 0 };
     let mut seen = BTreeSet::from([start]);
     let mut stack = vec![start];
     let mut furthest = 0;
@@ -120,8 +124,11 @@ pub fn find_violation(calls: &[Call], error: u64) -> Option<String> {
         candidates.sort_by_key(|at| std::cmp::Reverse(calls[*at].end.unwrap_or(NEVER)));
         for at in candidates {
             let now = state.now.max(calls[at].start);
-            let live = State { placed: state.placed | 1 << at, now, ..state };
-            let expired = State { now: now.max(state.expiry.0), ..live.with_value(None) };
+            let is_read = calls[at].command == Command::Get;
+            let decided = if is_read { state.decided } else { state.decided.max(calls[at].start) };
+            let live = State { placed: state.placed | 1 << at, now, decided, ..state };
+            let [now_after, decided] = [now, decided].map(|time| time.max(state.expiry.0));
+            let expired = State { now: now_after, decided, ..live.with_value(None) };
             let possible = [(expired, expired.now <= first_end), (live, now <= state.expiry.1)];
             let before = possible.into_iter().filter(|(_, is_possible)| *is_possible);
             let after = before.filter_map(|(state, _)| state.apply(&calls[at], error));

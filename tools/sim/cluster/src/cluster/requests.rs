@@ -39,11 +39,18 @@ pub async fn with_timeout<T>(
 
 /// Sends commands, one per line, on a connection of its own. Returns the reply to the last one.
 pub async fn call_redis(env: &SimEnv, node: Rc<NodeTransport>, command: &str) -> Option<String> {
-    let kind = ConnKind::FrontEnd(FrontEndProtocol::Resp);
-    let stream = socket::connect(env, node, kind, Rc::default())?;
+    let stream = open_socket(env, node, FrontEndProtocol::Resp)?;
     let count = command.lines().count();
     let decode = |input: &str| resp::find_last_reply(input, count).map(str::to_owned);
     exchange_text(stream, &resp::encode_lines(command), decode).await
+}
+
+pub fn open_socket(
+    env: &SimEnv,
+    node: Rc<NodeTransport>,
+    protocol: FrontEndProtocol,
+) -> Option<DuplexStream> {
+    socket::connect(env, node, ConnKind::FrontEnd(protocol), Rc::default())
 }
 
 /// Reads until `decode` finds the response complete; `None` if the connection ends before.

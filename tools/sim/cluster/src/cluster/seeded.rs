@@ -30,7 +30,6 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::ExtensionNotReserved,
         Bug::GivenTokenNotAgreed,
         Bug::MissedRunIgnored,
-        Bug::ReadBeforeWriteTooSmall,
         Bug::FlushLosesSums,
         Bug::SumsIgnoreExpiring,
         Bug::RewindOneWay,

@@ -178,8 +178,7 @@ impl World {
             bug: options.bug,
             has_feed: options.has_feed,
             max_value_bytes,
-            // In the other half of the seeds a sloppy mode is the default, which spares RESP.
-            resp_settings: RespSettings { has_chosen_mode: seed % 4 < 2, ..Default::default() },
+            resp_settings: RespSettings { is_available: seed % 4 < 2, ..Default::default() },
             special_keyspace: SpecialKeyspace::draw(&mut rng),
             watch,
             sim,
@@ -204,7 +203,7 @@ impl World {
             false => self.settings().effective_replicas(),
         };
         history.is_strict = self.settings().quorum_mode == QuorumMode::Strict;
-        history.is_resp_strict = history.is_strict || !self.resp_settings.has_chosen_mode;
+        history.is_resp_ordered = !self.resp_settings.is_available;
         history.max_value_bytes = self.max_value_bytes;
         history.has_monotonic_reads = self.rng.below(2) == 0;
         drop(history);

@@ -117,6 +117,25 @@ impl World {
         self.history.borrow_mut().blind_writes_replace = true;
     }
 
+    /// Likewise.
+    pub fn use_default_resp_settings(&mut self) {
+        self.resp_settings = RespSettings::default();
+        self.history.borrow_mut().is_resp_ordered = true;
+    }
+
+    /// Likewise: a full disk then takes deletions.
+    pub fn use_reserves(&mut self) {
+        self.hosts.iter_mut().for_each(|host| host.data_dir_options.engine.reserve_segments = 3);
+    }
+
+    /// `resp.consistency = "available"`, on the running nodes and on later ones.
+    pub fn choose_availability(&mut self) {
+        self.resp_settings.is_available = true;
+        for core in self.directory.borrow().iter().flatten().flat_map(|it| it.node_cores()) {
+            core.shard().iter().for_each(|shard| shard.set_resp_settings(self.resp_settings));
+        }
+    }
+
     pub fn bootstrap(&mut self) {
         for host in 0..self.hosts.len() {
             let env = self.hosts[host].env.clone();

@@ -93,7 +93,7 @@ fn write_is_served_while_a_feed_is_switched_on() {
 }
 
 #[test]
-fn switch_to_linearizable_is_confirmed_only_after_earlier_definitions() {
+fn switch_to_linearizable_is_confirmed_once_it_is_stored_and_no_earlier_definition_undoes_it() {
     let node = TestNode::new(1);
     let is_confirmed = || {
         let response = send_request(&node, Call::DescribeKeyspace).unwrap();
@@ -105,6 +105,9 @@ fn switch_to_linearizable_is_confirmed_only_after_earlier_definitions() {
     define_default(&node, 1, &[FEED]);
     define_default(&node, 2, &[FEED, ("linearizable", "yes")]);
     assert!(!is_confirmed());
+    let keyspace = KeyspaceId::DEFAULT;
+    node.cores[0].on_core_message(CoreMessage::DefinitionStored { keyspace, version: 2 });
+    assert!(is_confirmed());
     node.settle();
     assert!(is_confirmed());
 }

@@ -28,6 +28,8 @@ pub fn build_config(cores: u16) -> ShardConfig {
     let mut config = ShardConfig::new(cores, 64, NodeId(9), Incarnation(77));
     config.limits.max_key_bytes = 1024;
     config.limits.max_value_bytes = 16 << 10;
+    // Time passes without ticks here.
+    config.limits.max_stall = Duration::from_hours(1000);
     ShardConfig { engine, context_secret: 5, ..config }
 }
 

@@ -38,3 +38,14 @@ fn lifetime_counts_from_when_its_command_takes_effect() {
     assert!(!has_order(&[take(7, 2), (11, 11, Get, -1), (12, 12, Get, 7)]), "came back");
     assert!(has_order(&[take(7, 2), (3, 4, Expire(None), 1), (50, 51, Get, 7)]));
 }
+
+#[test]
+fn read_can_see_the_old_value_while_a_slow_write_uses_up_its_lifetime() {
+    let history = |second, end| {
+        let slow = (3, 40, Set(8, Always, Some(10)), 1);
+        has_order(&[(1, 2, Set(7, Always, None), 1), slow, second, (end, end, Get, -1)])
+    };
+    assert!(history((35, 36, Get, 7), 41));
+    assert!(!history((8, 9, Get, 7), 12), "expired early");
+    assert!(!history((35, 36, Increment(None), 8), 41), "decided before an earlier write");
+}

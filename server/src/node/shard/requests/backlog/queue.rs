@@ -33,8 +33,6 @@ pub(super) struct Series {
     pub key: Vec<u8>,
     pub w: Quorum,
     pub consistency: Consistency,
-    /// Redis clients have other defaults.
-    pub is_redis: bool,
 }
 
 /// `R`: where a reply goes.
@@ -282,7 +280,6 @@ mod tests {
             key: key.into(),
             w: Quorum::DEFAULT,
             consistency: Consistency::default(),
-            is_redis: false,
         });
         HeldWrite {
             frame: vec![0; bytes],

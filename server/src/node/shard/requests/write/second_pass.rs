@@ -2,10 +2,12 @@
 //!
 //! A write whose stored object is on disk stays on this core while that is read into the cache, so
 //! that it can take the fast path. A mutation on which a majority has agreed goes to more nodes.
+//! A deletion whose round has failed runs as a plain one.
 
 use std::pin::pin;
 use std::rc::Rc;
 
+use crate::node::message::ClientReply;
 use crate::node::request::Order;
 use coronet_lsm::env::TaskClass;
 use futures_util::future::select;
@@ -33,17 +35,18 @@ impl<E: NodeEnv> Writes<E> {
         self.context.env().spawn(TaskClass::Foreground, async move {
             select(pin!(tree.load(&engine_key)), pin!(writes.context.env().sleep(timeout))).await;
             if let Err(error) = tree.repeat_reads(|| writes.repeat_write(&frame, &mut reply)) {
-                writes.connections.send_error(&reply, &error);
+                writes.connections.send_error(&reply, &error.after_round(reply.to.route.order));
             }
         });
     }
 
-    /// Runs on the core of the connection, which has got the outcome of the agreement.
-    pub fn spread_mutation(self: &Rc<Self>, frame: &[u8], mut reply: PendingReply) {
+    /// Runs on the core of the connection, which has got the outcome of the round.
+    pub fn repeat_after_round(self: &Rc<Self>, client: &ClientReply, order: Order) {
+        let mut reply = client.reply.clone();
         reply.is_forwarded = false;
-        reply.to.route.order = Order::Agreed;
-        if self.repeat_write(frame, &mut reply).is_err() {
-            self.connections.send_error(&reply, &RequestError::not_spread());
+        reply.to.route.order = order;
+        if let Err(error) = self.repeat_write(&client.prefix, &mut reply) {
+            self.connections.send_error(&reply, &error.after_round(order));
         }
     }
 

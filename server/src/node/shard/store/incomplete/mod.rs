@@ -164,6 +164,14 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         self.losses.borrow().len()
     }
 
+    /// Treats partitions as incomplete at once, ahead of [`Self::insert`].
+    pub fn withhold(&self, partitions: impl Iterator<Item = PartitionId>) {
+        let marker = Marker::for_partition(SuspectScope::Recorded);
+        for partition in partitions {
+            self.losses.borrow_mut().entry(partition).or_insert((0, marker.clone()));
+        }
+    }
+
     /// Marks partitions durably. A rebuild that has already begun no longer completes them.
     pub async fn insert(
         &self,

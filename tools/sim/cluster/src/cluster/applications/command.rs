@@ -114,13 +114,7 @@ impl Failure {
 
 pub(super) type Response = Result<Success, Failure>;
 
-impl Command {
-    /// Whether strict quorums make the command a conditional write.
-    pub fn can_be_ordered(&self) -> bool {
-        self.protocol == Protocol::Resp
-            && !matches!(self.action, Action::Get | Action::Set(..) | Action::Increment)
-    }
-}
+impl Command {}
 
 /// One request that has ended.
 #[derive(Debug, Clone)]

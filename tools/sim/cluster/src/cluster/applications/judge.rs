@@ -131,7 +131,8 @@ impl Judge {
                 let is_healthy =
                     culprits.is_some_and(|hosts| hosts.is_empty()) && history.topology_changes == 0;
                 success.is_sloppy = !is_healthy
-                    && !history.is_resp_strict
+                    && !history.is_strict
+                    && !history.is_resp_ordered
                     && history.hosts > usize::from(history.min_replicas());
             }
             match exchange.command.action == Action::Get || success.is_void {
@@ -157,7 +158,7 @@ impl Judge {
             lost_disks: self.count_lost_disks(ledger.created),
             skew: self.skew(),
             is_repaired: self.is_repaired.get(),
-            is_ordered: self.history.borrow().is_resp_strict,
+            is_ordered: self.history.borrow().is_resp_ordered,
         };
         ReadCheck::new(&ledger.entries, read, conditions)?.find_violation()
     }

@@ -43,7 +43,7 @@ impl Entry {
         };
         match response {
             _ if self.ack.is_some() => {}
-            Ok(success) if !success.is_void => {
+            Ok(success) if !success.is_void || self.action == Action::Delete => {
                 self.ack = Some(success.clone());
                 self.end = *end;
             }
@@ -91,7 +91,10 @@ pub(super) struct ReadCheck<'a> {
 
 impl<'a> ReadCheck<'a> {
     pub fn new(entries: &'a [Entry], read: &'a Exchange, conditions: Conditions) -> Option<Self> {
-        let applied = entries.iter().filter(|entry| entry.attempts > entry.refusals);
+        // A plain DEL writes its tombstone whatever it has counted.
+        let is_void =
+            |it: &Entry| conditions.is_ordered && it.ack.as_ref().is_some_and(|it| it.is_void);
+        let applied = entries.iter().filter(|it| it.attempts > it.refusals && !is_void(it));
         let (changes, writes) = applied.partition(|entry| entry.action.is_lifetime_change());
         Some(ReadCheck { conditions, read, found: read.response.as_ref().ok()?, writes, changes })
     }

@@ -46,7 +46,7 @@ fn check_failure(
         command.mode == QuorumMode::Sloppy || history.hosts <= usize::from(history.min_replicas());
     let has_fault = disturbances.find_culprits(*start, *end).is_none_or(|hosts| !hosts.is_empty());
     let is_healthy = !exchange.has_lost_connection && !has_fault;
-    let is_ordered = command.can_be_ordered() && history.is_resp_strict;
+    let is_ordered = command.protocol == Protocol::Resp && history.is_resp_ordered;
     let can_be_repetition = command.idempotency_key.is_some() || (is_library && !is_healthy);
     match failure.code {
         Some(ErrorCode::Changed) => return Some("lifetime: refused because the key is busy"),

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_probe::Bug;
-use coronet_server::node::RespSettings;
 use coronet_sim::Rng;
 
 use super::availability::FaultScope;
@@ -32,6 +31,9 @@ const QUIESCE_TIME: Duration = Duration::from_secs(20);
 
 pub fn run(seed: u64, bug: Option<Bug>) -> Report {
     let mut world = build_world(seed, CHAOS_TIME, Options { bug, ..Options::default() });
+    if !seed.is_multiple_of(4) {
+        world.use_default_resp_settings();
+    }
     world.bootstrap();
     membership::start_operator(&world);
     let contenders = Contenders::start(&mut world);
@@ -102,7 +104,7 @@ fn lose_replies(world: &mut World) {
 fn start_small_world(seed: u64, chaos_time: Duration, bug: Option<Bug>) -> World {
     let nodes = Some([3, 3, 3, 1, 4][seed as usize % 5]);
     let mut world = build_world(seed, chaos_time, Options { bug, nodes, ..Options::default() });
-    world.resp_settings = RespSettings::default();
+    world.use_default_resp_settings();
     world.bootstrap();
     membership::start_operator(&world);
     world

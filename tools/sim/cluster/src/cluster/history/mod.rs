@@ -168,8 +168,8 @@ pub struct History {
     pub is_resizing: bool,
     /// Whether the default quorum mode is strict.
     pub is_strict: bool,
-    /// Whether Redis clients get strict quorums.
-    pub(super) is_resp_strict: bool,
+    /// Whether Redis commands have one order per key.
+    pub(super) is_resp_ordered: bool,
     /// The limit of the nodes, in seeds that write values near it.
     pub(super) max_value_bytes: Option<usize>,
     /// Writes without a context replace what the issuing replica has.

@@ -70,9 +70,11 @@ impl OrderedClients {
         let env = world.sim.node_env("ordered");
         let history = world.history.borrow();
         let mut orders = vec![Order::Keyspace, Order::Keyspace];
-        orders.extend(history.is_resp_strict.then_some(Order::Conditions));
+        let is_alone = world.hosts.len() == 1;
+        orders.extend([Order::Redis; 2].into_iter().filter(|_| history.is_resp_ordered));
+        orders.extend([Order::OnlyNode; 2].into_iter().filter(|_| is_alone));
         // A partition that moves has two replicas, and a sloppy quorum has fallback replicas.
-        let is_single = history.is_resp_strict
+        let is_single = history.is_resp_ordered
             && !world.nemesis.has_any(&MEMBERSHIP)
             && !world.nemesis.has_any(&[Fault::Rebalance, Fault::Replicas]);
         orders.extend((is_single && history.has_stable_disks).then_some(Order::SingleReplica));
@@ -176,7 +178,7 @@ impl OrderedClients {
         let subject = self.subjects[rng.index(self.subjects.len())];
         *key = format!("order/{:04}", keys.len());
         keys.insert(key.clone(), KeyHistory { subject, calls: Vec::new() });
-        if subject.0 == Order::Conditions {
+        if subject.0.describe_keyspace().is_none() {
             self.history.borrow_mut().other_keys.push(key.clone().into_bytes());
         }
         (key.clone(), subject)

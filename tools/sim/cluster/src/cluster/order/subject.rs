@@ -15,8 +15,10 @@ const LONG_LIFETIME_MILLIS: u64 = 30 * 86_400_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
     Keyspace,
-    /// In the default keyspace: all are conditional, or end or extend a value through RESP.
-    Conditions,
+    /// In the default keyspace: all are Redis commands, or conditional.
+    Redis,
+    /// In the default keyspace of a cluster of one.
+    OnlyNode,
     SingleReplica,
 }
 
@@ -25,7 +27,7 @@ impl Order {
     pub fn describe_keyspace(self) -> Option<(&'static str, (&'static str, &'static str))> {
         match self {
             Order::Keyspace => Some(("db1", ("linearizable", "yes"))),
-            Order::Conditions => None,
+            Order::Redis | Order::OnlyNode => None,
             Order::SingleReplica => Some(("db2", ("n", "1"))),
         }
     }
@@ -74,7 +76,7 @@ impl Subject {
         let has_all_protocols = match command {
             _ if value_type == ValueType::Set => false,
             Command::Set(_, Condition::Absent | Condition::Present, _) | Command::Get => true,
-            _ if order == Order::Conditions => false,
+            _ if order == Order::Redis => false,
             Command::Set(_, Condition::Always, _) | Command::Delete(Condition::Always) => true,
             // Only RESP turns digits into a counter.
             Command::Increment(None) => value_type == ValueType::Counter,

@@ -57,7 +57,7 @@ impl Wire {
         let keyspace = subject.0.describe_keyspace().map_or(DEFAULT_NAME, |(name, _)| name);
         match protocol {
             Protocol::Resp => {
-                let lines = format_redis(key, subject, command);
+                let lines = format_redis(key, subject.1, command);
                 let is_transaction = lines.contains("MULTI");
                 let reply = self.exchange_redis(host, keyspace, &lines).await?;
                 // The result is that of the first command.
@@ -135,13 +135,13 @@ pub(super) fn parse_number(text: &str) -> i64 {
 }
 
 /// One command per line.
-fn format_redis(key: &str, Subject(order, value_type): Subject, command: Command) -> String {
-    let (line, is_ordered) = match command {
-        Command::Get if value_type == ValueType::Set => (format!("SMEMBERS {key}"), false),
-        Command::Get => (format!("GET {key}"), false),
-        Command::Increment(None) => (format!("INCR {key}"), false),
+fn format_redis(key: &str, value_type: ValueType, command: Command) -> String {
+    match command {
+        Command::Get if value_type == ValueType::Set => format!("SMEMBERS {key}"),
+        Command::Get => format!("GET {key}"),
+        Command::Increment(None) => format!("INCR {key}"),
         Command::Increment(Some(time)) => {
-            (format!("MULTI\nINCR {key}\nPEXPIRE {key} {} NX\nEXEC", to_millis(time)), true)
+            format!("MULTI\nINCR {key}\nPEXPIRE {key} {} NX\nEXEC", to_millis(time))
         }
         Command::Set(value, condition, lifetime) => {
             let mut line = format!("SET {key} {value}");
@@ -152,15 +152,14 @@ fn format_redis(key: &str, Subject(order, value_type): Subject, command: Command
                 Condition::Equal(old) => line += &format!(" IFEQ {old}"),
             }
             line.extend(lifetime.map(|time| format!(" PX {}", to_millis(time))));
-            (line, condition != Condition::Always)
+            line
         }
-        Command::Delete(_) => (format!("DEL {key}"), true),
-        Command::Expire(Some(time)) => (format!("PEXPIRE {key} {}", to_millis(time)), true),
-        Command::Expire(None) => (format!("PERSIST {key}"), true),
-        Command::AddMember(member) => (format!("SADD {key} {member}"), false),
-        Command::RemoveMember(member) => (format!("SREM {key} {member}"), false),
-    };
-    if is_ordered || order != Order::Conditions { line } else { format!("MULTI\n{line}\nEXEC") }
+        Command::Delete(_) => format!("DEL {key}"),
+        Command::Expire(Some(time)) => format!("PEXPIRE {key} {}", to_millis(time)),
+        Command::Expire(None) => format!("PERSIST {key}"),
+        Command::AddMember(member) => format!("SADD {key} {member}"),
+        Command::RemoveMember(member) => format!("SREM {key} {member}"),
+    }
 }
 
 pub(super) fn decode_redis(reply: &str, command: Command) -> Response {
@@ -186,7 +185,7 @@ fn format_http(path: &str, subject: Subject, command: Command) -> String {
     let mut lines = vec!["Host: localhost".to_owned(), "Quorum-Mode: strict".to_owned()];
     let (method, body) = match command {
         Command::Get => {
-            lines.extend((subject.0 == Order::Conditions).then(|| "Linearizable: true".to_owned()));
+            lines.extend((subject.0 == Order::Redis).then(|| "Linearizable: true".to_owned()));
             ("GET", String::new())
         }
         Command::Set(value, condition, lifetime) => {
@@ -231,7 +230,7 @@ impl LibraryCall<'_> {
         let (client, key) = (&self.client, self.key.as_bytes());
         let mut options = RequestOptions::new().quorum_mode(QuorumMode::Strict);
         let result = match command {
-            Command::Get if self.subject.0 == Order::Conditions => {
+            Command::Get if self.subject.0 == Order::Redis => {
                 decode_siblings(&client.get_linearizable(key).await?.siblings)
             }
             Command::Get => decode_siblings(&client.get_with(key, &options).await?.siblings),
