@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// The state of a key is its number, with this suffix if it has an expiry.
+// The state of a key is its number or its only member, with this suffix if it has an expiry.
 const expires = " expires"
 
 // Returns the reply to a Redis command, and the state after it.
@@ -36,6 +36,12 @@ func execute(state string, op operation) (string, string) {
 		number, _ := strconv.Atoi(value)
 		sum := strconv.Itoa(number + 1)
 		return sum, sum + state[len(value):]
+	case "SCARD":
+		return count(value != ""), state
+	case "SADD":
+		return count(value == ""), "m" + state[len(value):]
+	case "SREM":
+		return count(value != ""), ""
 	case "EXPIRE":
 		if value == "" {
 			return "0", state

@@ -90,6 +90,9 @@ class Nodes:
         process.kill()
         process.wait()
 
+    def send_signal(self, node: int, number: int) -> None:
+        self._processes[node].send_signal(number)
+
     def close(self) -> None:
         self.isolated = None
         for node in list(self._processes):

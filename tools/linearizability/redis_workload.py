@@ -1,4 +1,7 @@
-"""Redis clients that send plain commands for a few keys, and record what they are told."""
+"""Redis clients that send plain commands for a few keys, and record what they are told.
+
+After a timeout a client goes on at the next node. The last key is a set with one member.
+"""
 
 import asyncio
 import random
@@ -15,7 +18,8 @@ MAX_UNKNOWN_WRITES = 5
 # No key expires during a run.
 LIFETIME = "86400"
 COMMANDS = ["GET", "GET", "TTL", "SET", "SET", "INCR", "INCR", "DEL", "EXPIRE", "PERSIST"]
-READS = ("GET", "TTL")
+SET_COMMANDS = ["SCARD", "SCARD", "TTL", "SADD", "SADD", "SREM", "DEL", "EXPIRE", "PERSIST"]
+READS = ("GET", "SCARD", "TTL")
 REFUSALS = ("-NOREPLICAS", "-ERR busy")
 
 
@@ -48,11 +52,17 @@ class Names:
             self.of_key[op.key].append(f"{op.key}.{len(self.of_key[op.key])}")
 
 
+def list_commands(key: str) -> list[str]:
+    """The first one reads the value."""
+    return SET_COMMANDS if key == KEYS[-1] else COMMANDS
+
+
 class RedisWorker:
-    def __init__(self, number: int, address: tuple[str, int], names: Names) -> None:
+    def __init__(self, number: int, addresses: list[tuple[str, int]], names: Names) -> None:
         self.history: list[Command] = []
         self._number = number
-        self._address = address
+        self._addresses = addresses
+        self._node = number % len(addresses)
         self._names = names
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
@@ -61,20 +71,20 @@ class RedisWorker:
             key = random.choice(KEYS)
             names = self._names.of_key[key]
             for _ in range(3):
-                await self._run_command(key, names[-1], random.choice(COMMANDS))
-            await self._run_command(key, random.choice(names), "GET")
+                await self._run_command(key, names[-1], random.choice(list_commands(key)))
+            await self._run_command(key, random.choice(names), list_commands(key)[0])
             await asyncio.sleep(random.uniform(0, MAX_PAUSE_SECONDS))
 
     async def read(self, key: str) -> bool:
         """Returns whether it got all answers."""
-        return all([await self._run_command(key, name, "GET") for name in self._names.of_key[key]])
+        return all([await self._run_command(key, name, list_commands(key)[0]) for name in self._names.of_key[key]])
 
     async def _run_command(self, key: str, name: str, command: str) -> bool:
         op = Command(self._number, key, name, command, monotonic_ns())
         if command == "SET":
             # Increments reach no other value that is set.
             op.value = f"{self._number + 1}{len(self.history):07}0000"
-        arguments = {"SET": [op.value], "EXPIRE": [LIFETIME]}.get(command, [])
+        arguments = {"SET": [op.value], "SADD": ["m"], "SREM": ["m"], "EXPIRE": [LIFETIME]}.get(command, [])
         try:
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 await self._send(op, " ".join([command, name, *arguments]))
@@ -83,6 +93,7 @@ class RedisWorker:
             if self._streams:
                 self._streams[1].close()
             self._streams = None
+            self._node = (self._node + 1) % len(self._addresses)
         op.end = monotonic_ns()
         self.history.append(op)
         if op.outcome == "unknown":
@@ -92,7 +103,8 @@ class RedisWorker:
         return not op.error
 
     async def _send(self, op: Command, line: str) -> None:
-        reader, writer = self._streams = self._streams or await asyncio.open_connection(*self._address)
+        address = self._addresses[self._node]
+        reader, writer = self._streams = self._streams or await asyncio.open_connection(*address)
         is_read = op.command in READS
         op.outcome = "refused" if is_read else "unknown"
         writer.write(f"{line}\r\n".encode())

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Checks with Porcupine that conditional operations on real nodes are linearizable. Needs Go.
 
-With --redis it checks plain commands in a linearizable keyspace instead.
-Nodes are killed and cut off throughout. Meanwhile a fourth node takes over all partitions of the first.
+With --redis it checks the plain commands of Redis clients instead, with default settings.
+Nodes are killed, paused and cut off throughout. Meanwhile a fourth node takes over all partitions of the first.
 Exits with 0 only if the history is linearizable and enough writes were applied before and after the move.
 """
 
@@ -11,6 +11,7 @@ import asyncio
 import json
 import random
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -33,6 +34,7 @@ from redis_workload import Command, Names, RedisWorker
 from workload import KEYS, Operation, Worker
 
 NODES = range(INITIAL_NODES + 1)
+PAUSE_SECONDS = 15
 
 
 async def inject_fault(nodes: Nodes, faults: Iterator[str], members: range) -> None:
@@ -44,6 +46,10 @@ async def inject_fault(nodes: Nodes, faults: Iterator[str], members: range) -> N
         nodes.isolated = victims[0]
         await asyncio.sleep(random.uniform(1, 6))
         nodes.isolated = None
+    elif fault == "pause":
+        nodes.send_signal(victims[0], signal.SIGSTOP)
+        await asyncio.sleep(PAUSE_SECONDS)
+        nodes.send_signal(victims[0], signal.SIGCONT)
     else:
         for node in victims:
             nodes.kill(node)
@@ -54,7 +60,7 @@ async def inject_fault(nodes: Nodes, faults: Iterator[str], members: range) -> N
 
 async def disturb(nodes: Nodes, seconds: float) -> tuple[int, int]:
     """Returns when the move began and ended."""
-    faults = cycle(["kill", "isolate", "kill all", "isolate"])
+    faults = cycle(["kill", "pause", "isolate", "kill all", "isolate"])
 
     async def inject_for_half_the_time(members: range) -> None:
         end = monotonic() + seconds / 2
@@ -96,14 +102,13 @@ def create_workers(nodes: Nodes, stack: AsyncExitStack, is_plain: bool) -> list[
 
 
 async def create_redis_workers(nodes: Nodes, is_plain: bool) -> list[RedisWorker]:
-    async def switch_keyspace() -> bool:
-        return (await nodes.run_command("keyspace", "set", "default", "--linearizable")).returncode == 0
+    async def choose_availability() -> bool:
+        return (await nodes.run_command("keyspace", "set", "default", "--w", "available")).returncode == 0
 
-    if not is_plain:
-        await wait_until("the keyspace is linearizable", switch_keyspace)
-    names = Names()
-    # The first worker reads at the end, when node 0 has left.
-    return [RedisWorker(n, (HOST, nodes.port((n + 1) % len(NODES), RESP)), names) for n in range(2 * len(NODES))]
+    if is_plain:
+        await wait_until("the keyspace is available", choose_availability)
+    names, addresses = Names(), [(HOST, nodes.port(node, RESP)) for node in NODES]
+    return [RedisWorker(n, addresses, names) for n in range(2 * len(NODES))]
 
 
 async def record_history(
@@ -142,11 +147,11 @@ async def record_history(
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("programs", type=Path, help="directory of coronet and coronetd")
-    parser.add_argument("--seconds", type=float, default=60, help="duration of the faults, besides the move")
+    parser.add_argument("--seconds", type=float, default=120, help="duration of the faults, besides the move")
     parser.add_argument("--port", type=int, default=14720, help="first of 40 free loopback ports")
     parser.add_argument("--min-writes", type=int, default=20, help="per key, both before and after the move")
-    parser.add_argument("--redis", action="store_true", help="send SET, GET, DEL, INCR, EXPIRE, PERSIST and TTL")
-    parser.add_argument("--plain", action="store_true", help="use plain requests in a plain keyspace: must fail")
+    parser.add_argument("--redis", action="store_true", help="send SET, GET, DEL, INCR, SADD, SREM, EXPIRE, PERSIST and TTL")
+    parser.add_argument("--plain", action="store_true", help="use requests that nothing orders: must fail")
     args = parser.parse_args()
     directory = Path(tempfile.mkdtemp(prefix="coronet-linearizability."))
     print(f"after a failure, {directory} has the history and the logs", flush=True)
