@@ -19,16 +19,16 @@ ROUNDS = 5
 LOADS = {1: 1_500, 32: 15_000}
 VALUE = "x" * 1024
 STORED_KEYS = 20_000
-PLAIN, LINEARIZABLE = "0", "1"
+# Databases. A standalone node has rounds only in a linearizable one.
+DEFAULT, LINEARIZABLE, PLAIN = "0", "1", "2"
 
 
-def set_new_key(database: str, *condition: str) -> list[str]:
-    key = f"{time.monotonic_ns()}:__rand_int__"
-    return ["--dbnum", database, "-r", "2000000000", "SET", key, VALUE, *condition]
+def use_new_key(command: str, *rest: str) -> list[str]:
+    return ["-r", "2000000000", command, f"{time.monotonic_ns()}:__rand_int__", *rest]
 
 
-def use_stored_key(database: str, command: str, *value: str) -> list[str]:
-    return ["--dbnum", database, "-r", str(STORED_KEYS), command, "key:__rand_int__", *value]
+def use_stored_key(command: str, *value: str) -> list[str]:
+    return ["-r", str(STORED_KEYS), command, "key:__rand_int__", *value]
 
 
 @dataclass
@@ -36,19 +36,16 @@ class Case:
     name: str
     limit: float
     plain: Callable[[], list[str]]
-    ordered: Callable[[], list[str]]
+    # None: the same command.
+    ordered: Callable[[], list[str]] | None = None
 
 
 CASES = [
-    Case("SET NX, new key", 3, lambda: set_new_key(PLAIN), lambda: set_new_key(PLAIN, "NX")),
-    Case("linearizable SET, new key", 2.5, lambda: set_new_key(PLAIN), lambda: set_new_key(LINEARIZABLE)),
-    Case(
-        "linearizable SET, stored key",
-        2.5,
-        lambda: use_stored_key(PLAIN, "SET", VALUE),
-        lambda: use_stored_key(LINEARIZABLE, "SET", VALUE),
-    ),
-    Case("linearizable GET", 2, lambda: use_stored_key(PLAIN, "GET"), lambda: use_stored_key(LINEARIZABLE, "GET")),
+    Case("SET NX, new key", 3, lambda: use_new_key("SET", VALUE), lambda: use_new_key("SET", VALUE, "NX")),
+    Case("SET, new key", 2.5, lambda: use_new_key("SET", VALUE)),
+    Case("SET, stored key", 2.5, lambda: use_stored_key("SET", VALUE)),
+    Case("GET, stored key", 2, lambda: use_stored_key("GET")),
+    Case("GET, absent key", 3, lambda: use_new_key("GET")),
 ]
 
 
@@ -57,18 +54,18 @@ def read_cpu_nanos(pids: list[str]) -> int:
     return sum(int(file.read_text().split()[0]) for file in files)
 
 
-def run_benchmark(clients: int, requests: int, arguments: list[str]) -> float:
+def run_benchmark(database: str, clients: int, requests: int, arguments: list[str]) -> float:
     """Returns the mean latency."""
-    options = f"--csv -h 127.0.0.1 -p {RESP_PORT} -c {clients} -n {requests}".split()
+    options = f"--csv -h 127.0.0.1 -p {RESP_PORT} --dbnum {database} -c {clients} -n {requests}".split()
     benchmark = ROOT / "target/valkey/bin/valkey-benchmark"
     run = subprocess.run([benchmark, *options, *arguments], capture_output=True, check=True, text=True)
     return float(run.stdout.splitlines()[-1].split(",")[2].strip('"'))
 
 
-def measure(pids: list[str], clients: int, arguments: list[str]) -> tuple[float, int]:
+def measure(pids: list[str], database: str, clients: int, arguments: list[str]) -> tuple[float, int]:
     """Returns the mean latency and the CPU time of all nodes."""
     before = read_cpu_nanos(pids)
-    return run_benchmark(clients, LOADS[clients], arguments), read_cpu_nanos(pids) - before
+    return run_benchmark(database, clients, LOADS[clients], arguments), read_cpu_nanos(pids) - before
 
 
 def compare(build: pathlib.Path, nodes: int) -> bool:
@@ -79,14 +76,19 @@ def compare(build: pathlib.Path, nodes: int) -> bool:
         try:
             time.sleep(6)
             pids = pathlib.Path(f"/proc/{dev.pid}/task/{dev.pid}/children").read_text().split() or [str(dev.pid)]
-            create = f"--addr 127.0.0.1:{PORT} keyspace create db{LINEARIZABLE} --linearizable".split()
-            subprocess.run([build / "coronet", *create], check=True, capture_output=True)
-            for database in (PLAIN, LINEARIZABLE):
-                run_benchmark(max(LOADS), STORED_KEYS, ["--sequential", *use_stored_key(database, "SET", VALUE)])
+            for keyspace in (f"db{LINEARIZABLE} --linearizable", f"db{PLAIN} --r available --w available"):
+                create = f"--addr 127.0.0.1:{PORT} keyspace create {keyspace}".split()
+                subprocess.run([build / "coronet", *create], check=True, capture_output=True)
+            ordered = LINEARIZABLE if nodes == 1 else DEFAULT
+            for database in (PLAIN, ordered):
+                run_benchmark(database, max(LOADS), STORED_KEYS, ["--sequential", *use_stored_key("SET", VALUE)])
             for case in CASES:
                 for clients in LOADS:
                     rounds = [
-                        (measure(pids, clients, case.plain()), measure(pids, clients, case.ordered()))
+                        (
+                            measure(pids, PLAIN, clients, case.plain()),
+                            measure(pids, ordered, clients, (case.ordered or case.plain)()),
+                        )
                         for _ in range(ROUNDS)
                     ]
                     latency, cpu = (statistics.median(it[at] / plain[at] for plain, it in rounds) for at in (0, 1))
