@@ -169,7 +169,11 @@ def main() -> None:
     parser.add_argument("--first-seed", type=int, default=0)
     parser.add_argument("--seeds", type=int, default=120)
     args = parser.parse_args()
-    with Nodes(args.nodes) as nodes, start_valkey(nodes.directory.name) as valkey, Connection(nodes.ports[0]) as ours:
+    with (
+        Nodes(args.nodes, resp_transactions="all") as nodes,
+        start_valkey(nodes.directory.name) as valkey,
+        Connection(nodes.ports[0]) as ours,
+    ):
         results = [compare("example", example, valkey, ours) for example in list_examples()]
         for version in (2, 3):
             for connection in (valkey, ours):

@@ -58,8 +58,8 @@ test("ioredis writes and reads hashes in pipelines and transactions", async (t) 
 test("node-redis writes and reads hashes in pipelines and transactions", async (t) => {
   const client = await connect(t, urls[0]);
   for (const execute of ["execAsPipeline", "exec"]) {
-    const batch = client.multi().hSet("node", { a: 1, b: "x" }).hIncrBy("node", "a", 2).hVals("node");
-    assert.deepEqual(await batch.set("node2", "v")[execute](), [2, 3, ["3", "x"], "OK"]);
+    const batch = client.multi().hSet("node", { a: 1, b: "x" }).hSet("node", "a", 3).hVals("node");
+    assert.deepEqual(await batch.set("node2", "v")[execute](), [2, 0, ["3", "x"], "OK"]);
     assert.deepEqual({ ...(await client.hGetAll("node")) }, { a: "3", b: "x" });
     assert.equal(await client.del(["node", "node2"]), 2);
   }

@@ -120,10 +120,17 @@ class RedisPy(unittest.TestCase):
     def test_pipelines_write_and_read_hashes(self) -> None:
         for transaction in (True, False):
             pipeline = self.client.pipeline(transaction).hset("h", mapping={"a": 1, "b": "x"}).hincrby("h", "a")
-            pipeline.hmget("h", "a", "c").hkeys("h").hvals("h").set("other", 1)
-            self.assertEqual(pipeline.execute(), [2, 2, ["2", None], ["a", "b"], ["2", "x"], True])
+            pipeline.hmget("h", "a", "c").hkeys("h").hvals("h")
+            self.assertEqual(pipeline.execute(), [2, 2, ["2", None], ["a", "b"], ["2", "x"]])
             self.assertEqual(dict(self.client.hscan_iter("h")), {"a": "2", "b": "x"})
             self.assertEqual(self.client.pipeline().hgetall("h").delete("h").execute(), [{"a": "2", "b": "x"}, 1])
+
+    def test_transaction_on_several_keys_must_be_repeatable(self) -> None:
+        writes = self.client.pipeline().mset({"ann": 5, "bob": 5}).expire("ann", 9000).get("bob")
+        self.assertEqual(writes.execute(), [True, True, "5"])
+        with self.assertRaisesRegex(redis.ResponseError, "without MULTI"):
+            self.client.pipeline().decr("ann").incr("bob").execute()
+        self.assertEqual(self.client.pipeline(transaction=False).decr("ann").incr("bob").execute(), [4, 6])
 
     def test_one_client_creates_a_key_and_one_takes_it(self) -> None:
         self.assertEqual(race(lambda it: it.set("once", "v", nx=True), database=2).count(True), 1)

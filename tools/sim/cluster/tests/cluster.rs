@@ -387,7 +387,7 @@ fn skipped_operations_preserve_start_times_of_others() {
 #[ignore = "simulates many histories"]
 fn reads_are_as_stale_as_predicted() {
     let mut seen = Staleness::default();
-    for seed in 0..120 {
+    for seed in 0..240 {
         let fault_ids = Some(BTreeSet::new());
         let options =
             Options { nodes: Some(3), fault_ids, millis: Some(6_000), ..Options::default() };

@@ -45,7 +45,7 @@ fn random_runs_find_seeded_bugs() {
         (Bug::ConditionCheckedBeforeWrite, 3),
         (Bug::PromisePruned, 7),
         (Bug::OrderedWriteIsPlain, 1),
-        (Bug::DeletionPassesConditions, 3),
+        (Bug::RedisIsPlain, 0),
         (Bug::LoneRoundHasSteps, 35),
     ] {
         let finds = |seed: &u64| {

@@ -1,5 +1,7 @@
 //! Which requests of applications must succeed, and with how many nodes.
 
+use std::time::Duration;
+
 use coronet_net::{ErrorCode, Quorum, QuorumMode};
 
 use super::command::{Action, Exchange, Failure, Protocol, Success};
@@ -69,6 +71,15 @@ fn check_failure(
             return None;
         }
         Some(ErrorCode::TooOld) if has_fault && is_ordered => return None,
+        // For a SET, that refusal has this code. One that has waited for a quorum takes longer.
+        Some(ErrorCode::InDoubt)
+            if has_fault
+                && is_ordered
+                && matches!(command.action, Action::Set(..))
+                && end.since(*start) < Duration::from_secs(5) =>
+        {
+            return None;
+        }
         // Only a replica with the value can change its expiry.
         Some(ErrorCode::NotEnoughReplicas)
             if command.action.is_lifetime_change()
