@@ -43,10 +43,9 @@ impl Decision {
 
 impl Write {
     /// Whether a refusal holds for all attempts. A plain write may instead succeed later, if its
-    /// application has chosen the token, or its other attempts need not be rounds.
+    /// application has chosen the token.
     pub(super) fn is_refusal_final(&self) -> bool {
-        self.plain_rules.is_none()
-            || (self.terms.is_linearizable && self.repetition != Some(Repetition::GivenToken))
+        self.plain_rules.is_none() || self.repetition != Some(Repetition::GivenToken)
     }
 
     /// The token after [`toggle_binding`] with this write.

@@ -32,17 +32,21 @@ impl Config {
             return Ok(());
         }
         let setting = find_setting(name, source)?;
-        let base = setting.base.filter(|_| value.as_str() == Some(AUTO)).map(Value::from);
+        let is_auto = value.as_str().is_some_and(|it| it.eq_ignore_ascii_case(AUTO));
+        let base = setting.base.filter(|_| is_auto).map(Value::from);
         (setting.set)(self, base.as_ref().unwrap_or(value)).map_err(|expected| {
             ConfigError::Invalid {
                 origin: source.to_owned(),
                 name: name.to_owned(),
-                expected,
+                expected: expected + if setting.base.is_some() { r#", or "auto""# } else { "" },
                 found: setting.format_value(value),
             }
         })?;
-        let value = setting.format_value(value);
-        self.overrides.insert(setting.name, Override { value, source: source.to_owned() });
+        let given = Override { value: setting.format_value(value), source: source.to_owned() };
+        match base {
+            Some(_) => self.overrides.remove(setting.name),
+            None => self.overrides.insert(setting.name, given),
+        };
         Ok(())
     }
 

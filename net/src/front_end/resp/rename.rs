@@ -15,6 +15,9 @@ use crate::{ErrorCode, Quorum, ReplyFrame, Status};
 
 /// The exact text of Redis, because Spring Session matches on it.
 pub(super) const NO_KEY_ERROR: &str = "ERR no such key";
+/// Most reads by which a command delays its next attempt. Two renames in opposite directions would
+/// otherwise undo each other in step.
+const MAX_IDLE_READS: u8 = 15;
 const MAX_ATTEMPTS: u32 = 16;
 
 /// The request whose reply is due.
@@ -70,6 +73,7 @@ pub(super) struct RenameTask {
     max_value_bytes: usize,
     step: Step,
     attempts: u32,
+    idle_reads: u8,
     error: Option<String>,
 }
 
@@ -81,7 +85,8 @@ impl RenameTask {
             w,
             max_value_bytes,
             step: Step::Read,
-            attempts: 0,
+            attempts: 1,
+            idle_reads: 0,
             error: None,
         }
     }
@@ -89,7 +94,6 @@ impl RenameTask {
     /// Reads by a write without steps, so that a user who may not delete the key changes nothing.
     pub(super) fn read_old_key(&mut self, id: u64, requests: &mut Requests<'_>) {
         self.step = Step::Read;
-        self.attempts += 1;
         let nothing = Batch::new(requests.now / 1000, Vec::new()).encode();
         let mut write = ConditionalWrite::new(Condition::Absent, Action::Batch(&nothing));
         write.returns_previous = true;
@@ -125,6 +129,10 @@ impl RenameTask {
             ),
         };
         match (std::mem::replace(&mut self.step, Step::Read), result) {
+            (Step::Read, Some(_)) if self.idle_reads > 0 => {
+                self.idle_reads -= 1;
+                self.read_old_key(id, requests);
+            }
             (Step::Read, Some(read)) => self.copy_value(id, &read.found, requests)?,
             (Step::Copy(context), Some(ConditionalReply { written: Some(copy), found })) => {
                 let value = &ConditionalWrite::new(Condition::Unchanged, Action::Delete).encode();
@@ -151,8 +159,13 @@ impl RenameTask {
     fn start_again(&mut self, id: u64, requests: &mut Requests<'_>) -> Result<(), String> {
         if self.attempts == MAX_ATTEMPTS {
             return Err(format!(
-                "ERR the key has changed during {MAX_ATTEMPTS} attempts: pause its writers"
+                "ERR not applied: the old key has changed during {MAX_ATTEMPTS} attempts; pause its writers"
             ));
+        }
+        self.attempts += 1;
+        // The first repetition starts at once.
+        if self.attempts > 2 {
+            self.idle_reads = requests.tokens.next()[0] & MAX_IDLE_READS;
         }
         self.read_old_key(id, requests);
         Ok(())

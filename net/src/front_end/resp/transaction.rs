@@ -174,9 +174,9 @@ impl Transaction {
                     .to_owned())
             }
             (Transactions::Repeatable, Some(name)) => Err(format!(
-                "EXECABORT a transaction on several keys can stop halfway, and its {name} must not \
-                 be sent twice: put the values into one key, such as a hash, or send the commands \
-                 without MULTI"
+                "EXECABORT a transaction on several keys can stop halfway, so it may have no \
+                 increment, condition, script or rename, such as its {name}: send the commands \
+                 without MULTI, or put the values into one key"
             )),
             (Transactions::Repeatable, None) | (Transactions::All, _) => Ok(()),
         }

@@ -45,8 +45,8 @@ fn random_runs_find_seeded_bugs() {
         (Bug::ConditionCheckedBeforeWrite, 3),
         (Bug::PromisePruned, 7),
         (Bug::OrderedWriteIsPlain, 1),
-        (Bug::RedisIsPlain, 0),
-        (Bug::LoneRoundHasSteps, 35),
+        (Bug::RedisIsPlain, 1),
+        (Bug::LoneRoundHasSteps, 40),
     ] {
         let finds = |seed: &u64| {
             run(*seed, Some(bug)).violations.iter().any(|it| it.contains("not linearizable"))

@@ -42,8 +42,8 @@ fn crowds_find_seeded_bugs() {
     for (bug, first) in [
         (Bug::RiderSeesOldObject, 0),
         (Bug::RiderSeesHollowObject, 0),
-        (Bug::SharedProposalMissed, 29),
-        (Bug::RiderNotInDoubt, 87),
+        (Bug::SharedProposalMissed, 37),
+        (Bug::RiderNotInDoubt, 95),
     ] {
         let finds = |seed: &u64| !run_crowds(*seed, Some(bug)).violations.is_empty();
         let seed = (first..300).chain(0..first).find(finds);

@@ -31,7 +31,7 @@ fn scripts_get_one_order() {
 fn scripts_find_seeded_bugs() {
     use coronet_probe::Bug;
 
-    for (bug, first) in [(Bug::StoppedScriptWrites, 0), (Bug::ScriptRunsTwice, 5)] {
+    for (bug, first) in [(Bug::StoppedScriptWrites, 0), (Bug::ScriptRunsTwice, 9)] {
         let finds = |seed: &u64| {
             let (report, _) = run_scripts(*seed, Some(bug));
             report.violations.iter().any(|it| it.contains("not linearizable"))

@@ -95,6 +95,18 @@ fn each_increment_gets_a_number_of_its_own_unless_availability_is_chosen() {
     }
 }
 
+/// Its leader may still get the increment that the next one refuses for the type of the value.
+#[test]
+fn first_increment_of_a_number_succeeds_while_a_node_hangs() {
+    let script = &mut start("N=3", None);
+    script.world.pause_process(2);
+    let count = async |key| script.send_redis(0, &format!("SET {key} 1\nINCR {key}")).await;
+    assert_eq!(script.world.sim.block_on(join_all((0..12).map(count))), ["2"; 12]);
+    script.world.resume_process(2);
+    script.settle();
+    assert!((0..12).all(|key| script.redis(2, &format!("GET {key}")) == "2"));
+}
+
 #[test]
 fn other_clients_stay_writable_where_redis_commands_are_refused() {
     let script = &mut start("N=3", None);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use futures_util::future::join_all;
 
+use crate::hot_keys::set_delay;
 use crate::order::start;
 use crate::script::Script;
 
@@ -100,6 +101,18 @@ fn of_simultaneous_renames_one_succeeds_and_the_others_leave_their_new_keys_as_t
             assert_eq!(script.redis(1, &format!("{read} to{client}")), found, "{replies:?}");
         }
         assert_eq!(script.redis(1, "TTL to1") == "-1", replies[1].starts_with("+OK"));
+    }
+}
+
+#[test]
+fn renames_in_opposite_directions_both_succeed() {
+    let script = &start("N=3", None);
+    set_delay(script, 200);
+    for _ in 0..20 {
+        script.redis(0, "MSET a 1 b 2");
+        let renames = ["RENAME a b", "RENAME b a"].map(|it| script.send_redis(0, it));
+        script.world.sim.block_on(join_all(renames));
+        assert_eq!(script.redis(1, "EXISTS a b"), "1");
     }
 }
 
