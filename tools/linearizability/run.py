@@ -150,7 +150,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=120, help="duration of the faults, besides the move")
     parser.add_argument("--port", type=int, default=14720, help="first of 40 free loopback ports")
     parser.add_argument("--min-writes", type=int, default=20, help="per key, both before and after the move")
-    parser.add_argument("--redis", action="store_true", help="send SET, GET, DEL, INCR, SADD, SREM, EXPIRE, PERSIST and TTL")
+    parser.add_argument("--redis", action="store_true", help="send Redis commands on strings, counters and sets")
     parser.add_argument("--plain", action="store_true", help="use requests that nothing orders: must fail")
     args = parser.parse_args()
     directory = Path(tempfile.mkdtemp(prefix="coronet-linearizability."))

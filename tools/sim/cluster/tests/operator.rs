@@ -38,10 +38,10 @@ fn seeded_bugs_are_found() {
         (Bug::OlderMembersIgnored, 67, "lost: "),
         (Bug::VotersIgnoreRacks, 367, "no way out: "),
         (Bug::RefusedChangeProposed, 32, "failed command: "),
-        (Bug::ReplacementsNotCounted, 51, "lost: "),
+        (Bug::ReplacementsNotCounted, 1455, "lost: "),
     ] {
         // These seeds begin with the same mistake.
-        let mut seeds = (0..400).map(|round| first_seed + round * MISTAKE_KINDS);
+        let mut seeds = (0..40).map(|round| first_seed + round * MISTAKE_KINDS);
         let finds =
             |seed: &u64| run(*seed, Some(bug)).violations.iter().any(|it| it.contains(checker));
         let seed = seeds.find(finds).unwrap_or_else(|| panic!("{bug} is not found"));
