@@ -4,6 +4,7 @@
     .ci/install-valkey && perf/conditional/run.py [DIR]
 """
 
+import itertools
 import pathlib
 import statistics
 import subprocess
@@ -79,21 +80,20 @@ def compare(build: pathlib.Path, nodes: int) -> bool:
             for keyspace in (f"db{LINEARIZABLE} --linearizable", f"db{PLAIN} --r available --w available"):
                 create = f"--addr 127.0.0.1:{PORT} keyspace create {keyspace}".split()
                 subprocess.run([build / "coronet", *create], check=True, capture_output=True)
-            ordered = LINEARIZABLE if nodes == 1 else DEFAULT
-            for database in (PLAIN, ordered):
+            databases = {"linearizable": LINEARIZABLE} | ({"default": DEFAULT} if nodes > 1 else {})
+            for database in (PLAIN, *databases.values()):
                 run_benchmark(database, max(LOADS), STORED_KEYS, ["--sequential", *use_stored_key("SET", VALUE)])
-            for case in CASES:
-                for clients in LOADS:
-                    rounds = [
-                        (
-                            measure(pids, PLAIN, clients, case.plain()),
-                            measure(pids, ordered, clients, (case.ordered or case.plain)()),
-                        )
-                        for _ in range(ROUNDS)
-                    ]
-                    latency, cpu = (statistics.median(it[at] / plain[at] for plain, it in rounds) for at in (0, 1))
-                    print(f"| {case.name} | {nodes} | {clients} | {latency:.1f} | {cpu:.2f} |", flush=True)
-                    is_within_limits &= cpu <= case.limit
+            for (keyspace, database), case, clients in itertools.product(databases.items(), CASES, LOADS):
+                rounds = [
+                    (
+                        measure(pids, PLAIN, clients, case.plain()),
+                        measure(pids, database, clients, (case.ordered or case.plain)()),
+                    )
+                    for _ in range(ROUNDS)
+                ]
+                latency, cpu = (statistics.median(it[at] / plain[at] for plain, it in rounds) for at in (0, 1))
+                print(f"| {case.name} | {keyspace} | {nodes} | {clients} | {latency:.1f} | {cpu:.2f} |", flush=True)
+                is_within_limits &= cpu <= case.limit
         finally:
             dev.terminate()
     return is_within_limits
@@ -101,6 +101,6 @@ def compare(build: pathlib.Path, nodes: int) -> bool:
 
 if __name__ == "__main__":
     directory = pathlib.Path(sys.argv[1] if sys.argv[1:] else "target/release").resolve()
-    print("| request | nodes | connections | mean latency | CPU time |\n|---|---|---|---|---|")
+    print("| request | keyspace | nodes | connections | mean latency | CPU time |\n|---|---|---|---|---|---|")
     results = [compare(directory, nodes) for nodes in (1, 3)]
     sys.exit(not all(results))

@@ -126,19 +126,19 @@ def main(build: pathlib.Path) -> bool:
         served = count_transactions(CROWD, lambda _: "hot")
         for start in range(0, SET_MEMBERS, 2000):
             call(connect(0), "SADD set " + " ".join(f"member{number:07}" for number in range(start, start + 2000)))
-        pings = [[measure_ping_beside_set(nodes, name, turn) for name in ("SADD", "SREM")] for turn in range(ROUNDS)]
-        ping = max(map(statistics.median, zip(*pings, strict=True)))
         for start in range(0, HASH_FIELDS, 2000):
             call(connect(0), "HSET hash " + " ".join(f"field{number:07} x" for number in range(start, start + 2000)))
-        churn = {
-            "SADD and SREM": count_changes("SADD set {}", "SREM set {}"),
-            "HSET and HDEL": count_changes("HSET hash {} x", "HDEL hash {}"),
-        }
+        churn = {"ordered SADD and SREM": count_changes("SADD set o{}", "SREM set o{}")}
+        nodes.run_command("keyspace set default --r available --w available")
+        pings = [[measure_ping_beside_set(nodes, name, turn) for name in ("SADD", "SREM")] for turn in range(ROUNDS)]
+        ping = max(map(statistics.median, zip(*pings, strict=True)))
+        churn["plain SADD and SREM"] = count_changes("SADD set {}", "SREM set {}")
+        churn["plain HSET and HDEL"] = count_changes("HSET hash {} x", "HDEL hash {}")
     spread = max(served) / max(min(served), 1)
     print("| figure | result | limit |\n|---|---|---|")
     print(f"| transactions on one key over those on 48 | {gain:.2f}; quartiles {low:.2f} to {high:.2f} | 2 |")
     print(f"| service of the best node's clients over that of the worst, {CROWD} on one key | {spread:.2f} | 1.3 |")
-    print(f"| CPU time before a PING is answered, beside {CROWD} SADDs or SREMs of a set | {ping:.0f} ms | 20 ms |")
+    print(f"| CPU time before a PING is answered, beside {CROWD} plain SADDs or SREMs of a set | {ping:.0f} ms | 20 ms |")
     for name, (rate, errors) in churn.items():
         print(f"| {name} of one large value through all nodes | {rate:.0f}/s, {errors} errors | no error |")
     return gain >= 2 and spread <= 1.3 and ping <= 20 and not any(errors for _, errors in churn.values())

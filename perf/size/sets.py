@@ -77,12 +77,11 @@ def measure(binaries: Path, port: int) -> list[tuple[str, str, float, float]]:
     sizes = f"{SIZES[0]:,} and {SIZES[1]:,} members"
     resp_port = port + RESP_PORT_OFFSET
     for (count, cluster), (workload, key_count, memtable) in itertools.product(CLUSTERS, WORKLOADS):
-        settings = {"CORONET_MEMORY_MEMTABLE": memtable}
+        settings = {"CORONET_MEMORY_MEMTABLE": memtable, "CORONET_RESP_CONSISTENCY": "available"}
         with (
             start_empty_nodes(binaries, count, 1, settings, port, options=["--resp", str(resp_port)]) as nodes,
             socket.create_connection(("127.0.0.1", resp_port), timeout=60) as connection,
         ):
-            nodes.run_command("put raised x --if-absent")  # waits for cluster version 2
             small, large = (measure_size(nodes, connection, size, key_count) for size in SIZES)
         rows += [(f"{cost}, {workload}, {cluster}", sizes, small[cost], large[cost]) for cost in small]
     return rows
