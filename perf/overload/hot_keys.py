@@ -138,7 +138,7 @@ def main(build: pathlib.Path) -> bool:
     print("| figure | result | limit |\n|---|---|---|")
     print(f"| transactions on one key over those on 48 | {gain:.2f}; quartiles {low:.2f} to {high:.2f} | 2 |")
     print(f"| service of the best node's clients over that of the worst, {CROWD} on one key | {spread:.2f} | 1.3 |")
-    print(f"| CPU time before a PING is answered, beside {CROWD} plain SADDs or SREMs of a set | {ping:.0f} ms | 20 ms |")
+    print(f"| CPU time before a PING is answered, beside {CROWD} plain SADDs or SREMs | {ping:.0f} ms | 20 ms |")
     for name, (rate, errors) in churn.items():
         print(f"| {name} of one large value through all nodes | {rate:.0f}/s, {errors} errors | no error |")
     return gain >= 2 and spread <= 1.3 and ping <= 20 and not any(errors for _, errors in churn.values())
