@@ -3,6 +3,7 @@
 mod riders;
 
 use super::*;
+use crate::causality::repetition::Repetition;
 use crate::causality::update::{Change, apply};
 use crate::coordinate::Effect;
 use crate::coordinate::outcome::RequestOutcome;
@@ -251,23 +252,30 @@ fn outbid_shortcut_is_forwarded_only_if_its_proposal_is_buried() {
 }
 
 #[test]
-fn refusal_of_a_plain_mutation_is_in_doubt_after_a_lost_attempt() {
-    with_proposer(|_, world| {
-        world.me = NodeId(3);
-        let plain_rules = Some(PlainRules { if_unchanged: true });
-        let write = Some(Write { plain_rules, ..Write::default() });
-        let operation = Operation { write, ..Operation::default() };
-        let mut proposer = Proposer::new(vec![1], operation, false, 1 << 40);
-        let effects = &mut Vec::new();
-        proposer.tick(world, effects);
-        for response in [None, Some(Reply::Refused(ReplicaError::Changed))] {
-            let (leader, _) = find_forward(effects).unwrap();
-            effects.clear();
-            proposer.on_response(leader, response, world, effects);
-        }
-        let error = CoordinationError::InDoubt { acknowledgments: 0, required: 2 };
-        assert_eq!(effects[0], Effect::Reply(RequestOutcome::Failed(error)));
-    });
+fn refusal_of_a_plain_mutation_is_in_doubt_after_a_lost_attempt_if_its_token_is_chosen() {
+    for (repetition, error) in [
+        (
+            Some(Repetition::GivenToken),
+            CoordinationError::InDoubt { acknowledgments: 0, required: 2 },
+        ),
+        (None, CoordinationError::Refused(ReplicaError::Changed)),
+    ] {
+        with_proposer(|_, world| {
+            world.me = NodeId(3);
+            let plain_rules = Some(PlainRules { if_unchanged: true });
+            let write = Some(Write { plain_rules, repetition, ..Write::default() });
+            let operation = Operation { write, ..Operation::default() };
+            let mut proposer = Proposer::new(vec![1], operation, false, 1 << 40);
+            let effects = &mut Vec::new();
+            proposer.tick(world, effects);
+            for response in [None, Some(Reply::Refused(ReplicaError::Changed))] {
+                let (leader, _) = find_forward(effects).unwrap();
+                effects.clear();
+                proposer.on_response(leader, response, world, effects);
+            }
+            assert_eq!(effects[0], Effect::Reply(RequestOutcome::Failed(error)));
+        });
+    }
 }
 
 #[test]

@@ -92,7 +92,8 @@ impl Redis {
     fn connect(cluster: &mut Cluster, node: usize) -> [Redis; 2] {
         let address: &str = find_free_addresses::<1>().concat().leak();
         cluster.stop_node(node);
-        cluster.settings = [SETTINGS, &[("CORONET_LISTEN_RESP", address)]].concat();
+        cluster.settings.retain(|(name, _)| *name != "CORONET_LISTEN_RESP");
+        cluster.settings.push(("CORONET_LISTEN_RESP", address));
         cluster.restart_node(node);
         cluster.wait_until_connected(node);
         [(); 2].map(|()| Redis(BufReader::new(TcpStream::connect(address).unwrap())))
