@@ -16,12 +16,15 @@ use crate::node::shard::context::Context;
 
 /// The connections that the kernel has accepted during the stall reach the core within this time.
 const BACKLOG_TIME: Duration = Duration::from_millis(250);
+/// A core that serves input without a tick is busy, which it may be for this many stalls.
+const MAX_BUSY_STALLS: u32 = 4;
 
 pub(super) struct Stalls<E: NodeEnv> {
     context: Rc<Context<E>>,
     connections: Rc<Connections<E>>,
-    /// Without a tick by then, the core has stood still.
-    tick_due: Cell<Nanos>,
+    /// `None` before the first tick.
+    last_tick: Cell<Option<Nanos>>,
+    last_activity: Cell<Nanos>,
     backlog_until: Cell<Nanos>,
 }
 
@@ -30,21 +33,29 @@ impl<E: NodeEnv> Stalls<E> {
         Stalls {
             context: Rc::clone(context),
             connections: Rc::clone(connections),
-            tick_due: Cell::new(Nanos(u64::MAX)),
+            last_tick: Cell::default(),
+            last_activity: Cell::default(),
             backlog_until: Cell::default(),
         }
     }
 
     pub(super) fn tick(&self, now: Nanos) {
         self.detect(now);
-        self.tick_due.set(now.after(self.context.config().limits.max_stall));
+        self.last_tick.set(Some(now));
     }
 
     /// Call before any input is executed, while no connection is borrowed.
     #[inline]
     pub(super) fn detect(&self, now: Nanos) {
-        if now > self.tick_due.get() && !seeded(Bug::StalledCoreReadsOn) {
-            self.close_front_ends(now);
+        let pause = now.since(self.last_activity.replace(now));
+        let Some(last_tick) = self.last_tick.get() else { return };
+        let limit = self.context.config().limits.max_stall;
+        let turn = now.since(last_tick);
+        if turn > limit
+            && (pause > limit || turn > limit * MAX_BUSY_STALLS)
+            && !seeded(Bug::StalledCoreReadsOn)
+        {
+            self.close_front_ends(now, turn);
         }
     }
 
@@ -55,9 +66,8 @@ impl<E: NodeEnv> Stalls<E> {
     }
 
     #[cold]
-    fn close_front_ends(&self, now: Nanos) {
-        let limit = self.context.config().limits.max_stall;
-        let stall = now.since(self.tick_due.replace(now.after(limit))) + limit;
+    fn close_front_ends(&self, now: Nanos, stall: Duration) {
+        self.last_tick.set(Some(now));
         self.backlog_until.set(now.after(BACKLOG_TIME));
         let mut ids = Vec::new();
         self.connections

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::stepped::support::{TestNode, decode_context, decode_values};
+use crate::stepped::support::{TestNode, build_config, decode_context, decode_values};
 use coronet_lsm::env::Env;
 use coronet_net::RequestHeader;
 use coronet_net::codec::{PutBody, Request};
@@ -16,6 +16,23 @@ fn encode_command(command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
     let bulk = |word: &&str| format!("${}\r\n{word}\r\n", word.len());
     format!("*{}\r\n{}", words.len(), words.iter().map(bulk).collect::<String>())
+}
+
+#[test]
+fn core_that_is_busy_for_three_seconds_keeps_its_connections_unlike_one_that_stands_still() {
+    for (pause_millis, served) in [(600, 6), (1100, 0)] {
+        let mut config = build_config(1);
+        config.limits.max_stall = Duration::from_secs(1);
+        let node = TestNode::with(config);
+        node.tick_after(Duration::ZERO);
+        let conn = node.connect_as(0, RESP);
+        let replies = (0..10).map(|_| {
+            node.advance_time(Duration::from_millis(pause_millis));
+            conn.send_bytes(b"PING\r\n");
+            conn.take().0
+        });
+        assert_eq!(replies.take_while(|reply| reply == b"+PONG\r\n").count(), served);
+    }
 }
 
 #[test]

@@ -114,8 +114,6 @@ impl Failure {
 
 pub(super) type Response = Result<Success, Failure>;
 
-impl Command {}
-
 /// One request that has ended.
 #[derive(Debug, Clone)]
 pub(super) struct Exchange {
