@@ -99,6 +99,8 @@ pub struct Config {
     pub security: SecuritySettings,
     /// `write.durability`: default of requests, `durable` or `buffered`.
     pub buffered_by_default: bool,
+    /// `write.allow_volatile_disk`: the node starts on a disk that forgets what it has synced.
+    pub allows_volatile_disk: bool,
     /// `write.sync_interval`: longest time until a buffered write is synced.
     pub sync_interval: Duration,
     /// `write.wal_segment`: size of a WAL file, a multiple of 4096 bytes.
@@ -152,6 +154,7 @@ impl Default for Config {
             cluster: ClusterSettings::default(),
             security: SecuritySettings::default(),
             buffered_by_default: false,
+            allows_volatile_disk: false,
             sync_interval: Duration::from_millis(50),
             wal_segment_bytes: 32 << 20,
             blind_writes: BlindWrites::Replace,

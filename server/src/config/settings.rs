@@ -162,6 +162,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         .default("50 ms")
         .help("Longest time until a buffered write is synced."),
     super::wal::SEGMENT,
+    Setting::new("write.allow_volatile_disk",
+        |c, v| set_field(&mut c.allows_volatile_disk, read_boolean(v)))
+        .default("false")
+        .help("Start even if a reboot or a power failure would lose acknowledged writes, as on a \
+               tmpfs or with nobarrier."),
     Setting::new("write.blind", |c, v| set_field(&mut c.blind_writes, read_blind_writes(v)))
         .default("replace").live()
         .help("What a write without causal context does to existing values: replace, or siblings."),

@@ -38,6 +38,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use coronet_net::front_end::FrontEndProtocol;
+use rustix::fs::Mode;
+use rustix::process::umask;
 
 use crate::config::{Config, describe_unknown_variables, render_example_file};
 use crate::rt::{flush_log, install_log, log_line, log_to_file, log_to_standard_error};
@@ -48,6 +50,8 @@ pub fn main(cli: Cli) -> ExitCode {
     allocator::disable_purge();
     allocator::disable_huge_pages();
     install_log();
+    // Data directories and logs are closed to users outside the node's group.
+    umask(umask(Mode::empty()) | Mode::RWXO);
     let result = match cli.command {
         None => serve(&cli.serve),
         Some(Command::Dev(args)) => run_dev(&args),
@@ -125,6 +129,7 @@ fn run_dev(args: &DevArgs) -> Result<(), DaemonError> {
     }
     let mut flags = vec![
         ("cores.data", args.cores.clone()),
+        ("write.allow_volatile_disk", "true".to_owned()),
         ("listen.clients", dev_cluster::format_loopback(args.port)),
     ];
     if let Some(address) = &args.join {

@@ -46,6 +46,7 @@ pub fn derive_requirements(config: &Config, data_dir: PathBuf) -> Requirements {
     Requirements {
         has_data: data_dir.join(FileKind::Identity.name()).exists(),
         data_dir,
+        needs_durable_disk: !config.allows_volatile_disk,
         client_address: Some(config.clients),
         front_end_addresses: std::iter::once((FrontEndProtocol::Http, config.http_address()))
             .chain(config.resp.address.map(|address| (FrontEndProtocol::Resp, address)))

@@ -52,6 +52,17 @@ impl Device {
         BTreeSet::from_iter(self.interrupts.values().flatten().copied()).into_iter().collect()
     }
 
+    /// Of a disk. `queue/write_cache` does not turn its cache off, but only the kernel's flushes.
+    pub fn has_unflushed_cache(&self) -> bool {
+        let Device { name, dir, .. } = self;
+        let mut drivers = list_dir(dir.join("device/scsi_disk")).into_iter().chain([dir.clone()]);
+        // The NVMe driver offers FUA only for a disk with a volatile cache.
+        let has_cache = drivers
+            .any(|it| read_value(it.join("cache_type")).starts_with("write back"))
+            || (name.starts_with("nvme") && read_value(dir.join("queue/fua")) == "1");
+        has_cache && read_value(dir.join("queue/write_cache")) == "write through"
+    }
+
     /// Of a network card, if its driver knows it.
     pub fn read_mbits(&self) -> Option<u64> {
         read_value(self.dir.join("speed")).parse().ok()

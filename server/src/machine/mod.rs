@@ -15,6 +15,8 @@ pub use devices::{Device, Mount};
 
 /// The kernel's limit.
 const MAX_CPUS: usize = 8192;
+/// Options with which a sync does not reach the medium: of ext4, of btrfs and of an overlay.
+const UNSYNCED_OPTIONS: [&str; 4] = ["nobarrier", "barrier=0", "volatile", "fsync=volatile"];
 
 #[derive(Debug, Clone, Copy)]
 pub struct Cpu {
@@ -48,6 +50,26 @@ impl Machine {
     /// This machine, without its devices.
     pub(crate) fn read_cpus() -> Machine {
         Machine { cpus: read_topology(Path::new("/")), ..Machine::default() }
+    }
+
+    /// Why the data directory would lose writes that are synced.
+    pub fn find_volatility(&self) -> Option<String> {
+        let Mount { point, file_system, options, .. } = self.mount.as_ref()?;
+        let point = point.display();
+        if ["tmpfs", "ramfs", "devtmpfs"].contains(&file_system.as_str()) {
+            return Some(format!("{point} is a {file_system}"));
+        }
+        if let Some(option) = options.iter().find(|it| UNSYNCED_OPTIONS.contains(&it.as_str())) {
+            return Some(format!("{point} is mounted with {option}"));
+        }
+        self.disks.iter().find_map(|disk| match disk.name.as_str() {
+            name if name.starts_with("ram") || name.starts_with("zram") => {
+                Some(format!("{name} is a disk in memory"))
+            }
+            name => disk
+                .has_unflushed_cache()
+                .then(|| format!("the kernel is told not to flush the write cache of {name}")),
+        })
     }
 
     pub fn cpu(&self, id: usize) -> Cpu {

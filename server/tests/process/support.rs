@@ -18,6 +18,8 @@ pub fn build_command() -> Command {
             command.env_remove(name);
         }
     }
+    // The temporary directories may be on a tmpfs.
+    command.env("CORONET_WRITE_ALLOW_VOLATILE_DISK", "true");
     // Otherwise each data core begins by zeroing 160 MiB, and the tests wait for the disk.
     command.env("CORONET_WRITE_WAL_SEGMENT", "2 MiB").stdin(Stdio::null());
     command

@@ -52,6 +52,7 @@ pub(super) fn spawn_node(
         .args(["--cores", &choose_data_cores(&args.cores, index, &available_cpus())])
         .env("CORONET_LISTEN_PEERS", format_loopback(port + 1))
         .env("CORONET_LISTEN_HTTP", format_loopback(port + 2))
+        .env("CORONET_WRITE_ALLOW_VOLATILE_DISK", "true")
         .env("CORONET_CLUSTER_REPLICAS", args.replicas.to_string())
         .env("CORONET_CLUSTER_RACK", format!("rack-{}", index + 1))
         // Ctrl-C at the terminal must reach only the parent, which forwards it once.

@@ -1,4 +1,4 @@
-//! Checks of the data directory: access, lock, direct I/O and free space.
+//! Checks of the data directory: access, lock, durability, direct I/O and free space.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -12,6 +12,7 @@ use rustix::io::Errno;
 use tempfile::TempDir;
 
 use super::{MIN_FREE_BYTES, StartError, is_disk_full};
+use crate::machine::Machine;
 
 pub(super) const LOCK_FILE: &str = "LOCK";
 /// The files that a start opens, besides those of the engines.
@@ -105,6 +106,13 @@ impl CreatedPaths {
         for dir in self.dirs {
             let _ = fs::remove_dir(dir);
         }
+    }
+}
+
+pub(super) fn check_durability(path: &Path) -> Result<String, StartError> {
+    match Machine::read(Path::new("/"), Some(path)).find_volatility() {
+        Some(cause) => Err(StartError::Volatile { path: path.to_owned(), cause }),
+        None => Ok("no sign that the disk loses what is synced".to_owned()),
     }
 }
 

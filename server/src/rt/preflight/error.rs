@@ -44,6 +44,12 @@ pub enum StartError {
     )]
     DirectIo { path: PathBuf, cause: io::Error },
     #[error(
+        "data directory {}: {cause}, so a power failure would lose acknowledged writes; fix: use a \
+         disk whose syncs last (docs/operating/MACHINE.md), or set write.allow_volatile_disk",
+        path.display()
+    )]
+    Volatile { path: PathBuf, cause: String },
+    #[error(
         "data directory {}: only {} are free, {} are needed; fix: free space there, \
          or choose another directory",
         path.display(),
@@ -83,7 +89,7 @@ impl StartError {
             StartError::OpenFiles { .. } => 73,
             StartError::DataDir { cause, .. } if is_disk_full(cause) => 76,
             StartError::DataDir { .. } => 74,
-            StartError::DirectIo { .. } => 75,
+            StartError::DirectIo { .. } | StartError::Volatile { .. } => 75,
             StartError::Space { .. } => 76,
             StartError::InUse { .. } => 77,
             StartError::Port { .. } => 78,

@@ -9,7 +9,7 @@
 //! | 72 | too little memory may be locked |
 //! | 73 | too few files may be open |
 //! | 74 | the data directory cannot be created or written |
-//! | 75 | the file system of the data directory has no direct I/O in units of 4 KiB |
+//! | 75 | the file system of the data directory has no direct I/O in units of 4 KiB, or is volatile |
 //! | 76 | too little free space for a new data directory |
 //! | 77 | another process uses the data directory |
 //! | 78 | the port is taken or not permitted |
@@ -31,7 +31,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::executor::available_cpus;
 use super::log::log_line;
 
-use data_dir::{CreatedPaths, check_data_dir, check_direct_io, check_space};
+use data_dir::{CreatedPaths, check_data_dir, check_direct_io, check_durability, check_space};
 
 pub(super) use data_dir::read_free_bytes;
 pub use data_dir::{DirLock, create_temporary_dir};
@@ -73,6 +73,7 @@ pub struct Requirements {
     pub free_bytes: u64,
     /// The data directory holds a node's data.
     pub has_data: bool,
+    pub needs_durable_disk: bool,
 }
 
 impl Requirements {
@@ -138,6 +139,9 @@ pub fn prepare_start(requirements: &Requirements) -> Result<StartResources, Star
     }
     check_io_uring()?;
     check_open_files(requirements.open_files)?;
+    if requirements.needs_durable_disk {
+        check_durability(&requirements.data_dir)?;
+    }
     let lock = check_data_dir(&requirements.data_dir)?;
     check_direct_io(&requirements.data_dir)?;
     match check_space(&requirements.data_dir, requirements.free_bytes) {
@@ -168,6 +172,9 @@ pub fn check_all(requirements: &Requirements) -> Vec<Finding> {
         Finding { name: "io_uring", result: check_io_uring() },
         Finding { name: "open files", result: check_open_files(requirements.open_files) },
     ];
+    if requirements.needs_durable_disk {
+        findings.push(Finding { name: "durability", result: check_durability(dir) });
+    }
     let created = CreatedPaths::before(dir);
     let checked = check_data_dir(dir);
     let usable = !matches!(checked, Err(StartError::DataDir { .. }));

@@ -26,6 +26,7 @@ fn directory_and_port_in_use_have_own_exit_codes() {
         open_files: 64,
         free_bytes: 1,
         has_data: false,
+        needs_durable_disk: false,
     };
     let first = prepare_start(&requirements).unwrap();
     let again = prepare_start(&requirements).unwrap_err();
@@ -48,6 +49,7 @@ fn check_all_leaves_no_files_behind() {
         open_files: 64,
         free_bytes: 1,
         has_data: false,
+        needs_durable_disk: false,
     };
     assert!(has_passed(&check_all(&requirements)));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -97,6 +99,7 @@ fn full_disk_prevents_only_the_first_start() {
         open_files: 64,
         free_bytes: u64::MAX,
         has_data: false,
+        needs_durable_disk: false,
     };
     assert_eq!(prepare_start(&requirements).unwrap_err().exit_code(), 76);
     requirements.has_data = true;
@@ -118,6 +121,7 @@ fn each_failure_is_one_line_with_a_fix() {
         open_files: u64::MAX,
         free_bytes: u64::MAX,
         has_data: false,
+        needs_durable_disk: false,
     };
     let failed: Vec<_> =
         check_all(&impossible).into_iter().filter_map(|found| found.result.err()).collect();

@@ -129,6 +129,8 @@ fn build_config(args: &DoctorArgs) -> Result<Config, CliError> {
     let data_cores = DataCores::Count(args.cores.unwrap_or(1));
     Ok(Config {
         data_dir: args.data_dir.clone(),
+        // A temporary directory stands for that of `coronetd dev`.
+        allows_volatile_disk: args.data_dir.is_none(),
         clients: args.listen,
         data_cores,
         ..Config::default()

@@ -251,13 +251,8 @@ fn check_mount(mount: &Mount) -> Vec<Remark> {
 /// `queue/write_cache` only tells the kernel whether to flush, so no fix sets it to `write through`.
 fn check_write_cache(disk: &Device) -> Remark {
     let Device { name, dir, .. } = disk;
-    let scsi = std::fs::read_dir(dir.join("device/scsi_disk")).into_iter().flatten().flatten();
-    let mut drivers = scsi.map(|entry| entry.path()).chain([dir.clone()]);
-    // The NVMe driver offers FUA only for a disk with a volatile cache.
-    let has_cache = drivers.any(|it| read_value(it.join("cache_type")).starts_with("write back"))
-        || (name.starts_with("nvme") && read_value(dir.join("queue/fua")) == "1");
     match &*read_value(dir.join("queue/write_cache")) {
-        "write through" if has_cache => {
+        "write through" if disk.has_unflushed_cache() => {
             let fix = format!("echo 'write back' > /sys/block/{name}/queue/write_cache");
             Remark::warn("write cache", format!("{name}: {NO_FLUSH}"), fix)
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use coronet_tools::cli::doctor::{DiskSpeed, Inspection, estimate_rates};
 
 use super::trees::{CLOCK, HUGE_PAGES, SWAPS, Tree};
-use crate::support::build_command;
+use crate::support::{build_command, find_free_addresses, locate_coronetd};
 
 fn inspect(tree: &Tree, available_cpus: &[usize], core_cpus: &[usize]) -> Vec<String> {
     let inspection =
@@ -70,6 +70,39 @@ fn each_bad_mount_has_its_fix() {
         tree.mount(mount);
         assert_eq!(list_fixes(&tree), [fix]);
     }
+}
+
+#[test]
+fn disk_that_forgets_its_syncs_is_volatile() {
+    let tree = Tree::two_sockets();
+    let find_cause = || tree.read().find_volatility();
+    for mount in ["rw - tmpfs x rw", "rw - ext4 x rw,nobarrier", "rw - overlay x rw,volatile"] {
+        tree.mount(mount);
+        assert!(find_cause().is_some(), "{mount}");
+    }
+    tree.mount("rw - ext4 x rw");
+    assert_eq!(find_cause(), None);
+    tree.write("sys/block/nvme1n1/queue/fua", "1");
+    assert!(find_cause().unwrap().contains("write cache of nvme1n1"));
+}
+
+#[test]
+fn node_starts_on_a_tmpfs_only_on_request() {
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let data_dir = dir.path().to_str().unwrap();
+    let [clients, http] = find_free_addresses();
+    let mut node = Command::new("timeout");
+    node.arg("60").arg(locate_coronetd()).args(["--data-dir", data_dir, "--listen", &clients]);
+    node.args(["--cores", "1"]).env("CORONET_LISTEN_HTTP", http);
+    for command in [&mut node, &mut build_doctor(&["--data-dir", data_dir])] {
+        let output = command.output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.code() == Some(75) && text.contains("is a tmpfs"), "{text}");
+    }
+    // The next check that fails ends the start.
+    let _taken = std::net::TcpListener::bind(&clients).unwrap();
+    let output = node.env("CORONET_WRITE_ALLOW_VOLATILE_DISK", "true").output().unwrap();
+    assert!(!String::from_utf8_lossy(&output.stderr).contains("is a tmpfs"), "{output:?}");
 }
 
 #[test]
