@@ -74,7 +74,7 @@ impl<'a> Lease<'a> {
 }
 
 fn split_number(found: &GetResponse) -> Result<(u64, &str)> {
-    let Some(value) = found.value() else { return Ok((0, "")) };
+    let Some(value) = found.value()? else { return Ok((0, "")) };
     let (number, rest) = str::from_utf8(value)?.split_once(' ').ok_or("the value has no number")?;
     Ok((number.parse()?, rest))
 }

@@ -25,7 +25,7 @@ async fn remove_item(client: &Client, item: &str, cart: &GetResponse) -> Result<
 }
 
 fn format_cart(cart: &GetResponse) -> String {
-    let Some(TypedValue::Map(items)) = cart.typed_value() else { return "nothing".to_owned() };
+    let Ok(Some(TypedValue::Map(items))) = cart.typed_value() else { return "nothing".to_owned() };
     let mut lines = Vec::new();
     for (item, quantity) in items {
         if let TypedValue::Counter(quantity) = quantity {

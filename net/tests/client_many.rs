@@ -57,7 +57,7 @@ async fn multi_get_is_split_by_core_and_reassembled_in_order() {
             (None, Err(ClientError::InvalidSize { .. })) => {}
             (Some(0), Ok(found)) => assert!(!found.exists()),
             (Some(1), Err(error)) => assert_eq!(error.code(), Some(ErrorCode::Corruption)),
-            (Some(2), Ok(found)) => assert_eq!(found.value(), Some(&key[..])),
+            (Some(2), Ok(found)) => assert_eq!(found.value().unwrap(), Some(&key[..])),
             other => panic!("{other:?}"),
         }
     }

@@ -176,7 +176,7 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
     addresses = ",".join(node.address for node in east)
 
     def pair(node: Node, own: str, other: str) -> None:
-        wait_until("paired", lambda: node.call(old, f"region add other {other}").returncode == 0)
+        wait_until("paired", lambda: node.call(old, f"region add other {other} --yes").returncode == 0)
         node.spawn(old / "coronet", "--addr", own, "region", "relay")
 
     def install(node: Node, programs: Path) -> None:

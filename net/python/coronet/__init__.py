@@ -29,6 +29,7 @@ from .errors import (
     ProtocolError,
     RequestTimeoutError,
     ServerError,
+    SiblingsError,
     UnknownKeyspaceError,
 )
 from .mutation import Mutation
@@ -88,6 +89,7 @@ __all__ = [
     "Route",
     "ServerError",
     "Sibling",
+    "SiblingsError",
     "TlsFiles",
     "Topology",
     "TypedSibling",

@@ -1,9 +1,10 @@
 """Errors of requests."""
 
 from enum import IntEnum
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from .responses import GetResponse
+if TYPE_CHECKING:
+    from .responses import GetResponse
 
 _RETRYABLE_BIT = 0x4000
 _POSSIBLY_APPLIED_BIT = 0x8000
@@ -86,8 +87,12 @@ class InvalidSizeError(CoronetError, ValueError):
 class ConditionFailedError(CoronetError):
     """The condition of a write is false; no attempt of it was applied."""
 
-    current: GetResponse
+    current: "GetResponse"
     """The state of the key on which the condition was tested."""
+
+
+class SiblingsError(CoronetError):
+    """A read has found values that differ, and the program has asked for the only one."""
 
 
 class ProtocolError(CoronetError):

@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from enum import IntFlag
 from typing import Any, TypeAlias
 
+from .errors import SiblingsError
 from .options import Condition
 
 TypedValue: TypeAlias = int | set[bytes] | bytes | dict[bytes, "TypedValue"]
@@ -62,7 +63,16 @@ class GetResponse:
 
     @property
     def value(self) -> bytes | None:
-        """The value with the latest timestamp. Ignores other siblings."""
+        """Raises `SiblingsError` if the key has values that differ.
+
+        A write with the context would replace those that the program has not seen.
+        """
+        only = self._find_only_sibling()
+        return only.value if only else None
+
+    @property
+    def newest_value(self) -> bytes | None:
+        """The value with the latest timestamp, as with last write wins. Ignores other siblings."""
         if not self.siblings:
             return None
         # Of equal timestamps the last counts, as in the Rust client.
@@ -75,9 +85,20 @@ class GetResponse:
 
     @property
     def typed_value(self) -> TypedValue | None:
-        """`None` if the key has no value, or plain bytes."""
-        typed = (sibling.typed for sibling in self.siblings if isinstance(sibling, TypedSibling))
-        return next(typed, None)
+        """`None` if the key has no value, or plain bytes. Raises like `value`."""
+        only = self._find_only_sibling()
+        return only.typed if isinstance(only, TypedSibling) else None
+
+    def _find_only_sibling(self) -> Sibling | None:
+        if not self.siblings:
+            return None
+        first, *others = self.siblings
+        if any(type(it) is not type(first) or it.value != first.value for it in others):
+            raise SiblingsError(
+                f"the key has {len(self.siblings)} concurrent values: merge its `siblings` and "
+                "write the result with its context, as `update` does, or take `newest_value`"
+            )
+        return first
 
 
 @dataclass(slots=True)

@@ -25,6 +25,7 @@ from coronet import (
     Mutation,
     ReplyFlags,
     ServerError,
+    SiblingsError,
     TlsFiles,
 )
 from coronet._core.routing import find_partition
@@ -57,7 +58,17 @@ class StandaloneTest(TestCase):
             "cart", lambda siblings: b"".join(sorted(sibling.value for sibling in siblings))
         )
         self.assertEqual([sibling.value for sibling in merged.siblings], [b"ab"])
-        self.client.delete("cart", context=merged.context)
+        for item in ("eggs", "tea"):
+            self.client.put("cart", item, context=merged.context)
+        found = self.client.get("cart")
+        self.assertRaises(SiblingsError, lambda: found.value)
+        self.assertRaises(SiblingsError, lambda: found.typed_value)
+        self.assertEqual(found.newest_value, b"tea")
+        seen = self.client.put("cart", "milk", context=found.context).context
+        for _ in range(2):
+            self.client.put("cart", "jam", context=seen)
+        self.assertEqual(self.client.get("cart").value, b"jam")
+        self.client.delete("cart", context=self.client.get("cart").context)
         self.assertIsNone(self.client.get("cart").value)
 
     def test_false_condition_raises_with_the_current_value(self) -> None:

@@ -9,7 +9,7 @@
 //! # fn main() -> Result<(), coronet_net::client::ClientError> {
 //! let client = Client::connect("127.0.0.1:4720")?;
 //! client.put(b"key", b"value")?;
-//! assert_eq!(client.get(b"key")?.value(), Some(&b"value"[..]));
+//! assert_eq!(client.get(b"key")?.value()?, Some(&b"value"[..]));
 //! for entry in client.list(b"") {
 //!     println!("{:?}", entry?.key);
 //! }

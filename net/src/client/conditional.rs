@@ -38,7 +38,7 @@ impl Client {
     /// # async fn example(client: coronet_net::client::Client)
     /// # -> Result<(), coronet_net::client::ClientError> {
     /// if let Err(current) = client.put_if(b"seat/7", b"ann", Condition::Absent).await? {
-    ///     println!("taken by {:?}", current.value());
+    ///     println!("taken by {:?}", current.value()?);
     /// }
     /// # Ok(())
     /// # }

@@ -75,6 +75,15 @@ pub enum ClientError {
         /// Most bytes allowed.
         max: usize,
     },
+    /// A read has found values that differ, and the program has asked for the only one.
+    #[error(
+        "the key has {count} concurrent values: merge its `siblings` and write the result with \
+         its context, as `update` does, or take `newest_value`"
+    )]
+    Siblings {
+        /// Number of siblings that have a value.
+        count: usize,
+    },
     /// A reply was malformed or did not fit its request.
     #[error("protocol violation by the node: {0}")]
     Protocol(String),
@@ -91,6 +100,7 @@ impl ClientError {
             ClientError::Server { code, .. } => code.is_retryable() || *code == ErrorCode::InDoubt,
             ClientError::InvalidAddress(_)
             | ClientError::InvalidSize { .. }
+            | ClientError::Siblings { .. }
             | ClientError::Protocol(_) => false,
         }
     }
@@ -106,7 +116,9 @@ impl ClientError {
             | ClientError::Timeout { possibly_applied }
             | ClientError::Server { possibly_applied, .. } => *possibly_applied,
             ClientError::Protocol(_) => true,
-            ClientError::InvalidAddress(_) | ClientError::InvalidSize { .. } => false,
+            ClientError::InvalidAddress(_)
+            | ClientError::InvalidSize { .. }
+            | ClientError::Siblings { .. } => false,
         }
     }
 
@@ -119,6 +131,7 @@ impl ClientError {
             | ClientError::ConnectionLost { .. }
             | ClientError::Timeout { .. }
             | ClientError::InvalidSize { .. }
+            | ClientError::Siblings { .. }
             | ClientError::Protocol(_) => None,
         }
     }

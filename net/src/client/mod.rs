@@ -12,7 +12,7 @@
 //! let client = Client::connect("10.0.0.1,10.0.0.2").await?;
 //! client.put(b"greeting", b"hello").await?;
 //! let response = client.get(b"greeting").await?;
-//! assert_eq!(response.value(), Some(&b"hello"[..]));
+//! assert_eq!(response.value()?, Some(&b"hello"[..]));
 //! # Ok(())
 //! # }
 //! ```
@@ -130,7 +130,7 @@ use host::Instant;
 /// # async fn example(client: coronet_net::client::Client)
 /// # -> Result<(), coronet_net::client::ClientError> {
 /// let (a, b) = tokio::join!(client.get(b"a"), client.get(b"b"));
-/// println!("{:?} {:?}", a?.value(), b?.value());
+/// println!("{:?} {:?}", a?.value()?, b?.value()?);
 /// # Ok(())
 /// # }
 /// ```
@@ -282,7 +282,7 @@ impl Client {
     /// ```no_run
     /// # async fn example(client: coronet_net::client::Client)
     /// # -> Result<(), coronet_net::client::ClientError> {
-    /// match client.get(b"key").await?.into_value() {
+    /// match client.get(b"key").await?.into_value()? {
     ///     Some(value) => println!("{} bytes", value.len()),
     ///     None => println!("not found"),
     /// }
@@ -367,7 +367,7 @@ impl Client {
     /// # async fn example(client: coronet_net::client::Client)
     /// # -> Result<(), coronet_net::client::ClientError> {
     /// for response in client.multi_get(&[b"a", b"b"]).await {
-    ///     println!("{:?}", response?.value());
+    ///     println!("{:?}", response?.value()?);
     /// }
     /// # Ok(())
     /// # }

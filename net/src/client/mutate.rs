@@ -30,7 +30,7 @@ impl Client {
     /// # async fn example(client: coronet_net::client::Client)
     /// # -> Result<(), coronet_net::client::ClientError> {
     /// client.mutate(b"visits", &Mutation::increment(1)).await?;
-    /// assert_eq!(client.get(b"visits").await?.typed_value(), Some(&TypedValue::Counter(1)));
+    /// assert_eq!(client.get(b"visits").await?.typed_value()?, Some(&TypedValue::Counter(1)));
     /// # Ok(())
     /// # }
     /// ```

@@ -87,7 +87,7 @@ pub struct Sibling {
 /// let response = client.get(b"key").await?;
 /// match response.siblings.len() {
 ///     0 => println!("not found"),
-///     1 => println!("{:?}", response.value()),
+///     1 => println!("{:?}", response.value()?),
 ///     n => println!("{n} concurrent values to merge"),
 /// }
 /// # Ok(())
@@ -122,30 +122,48 @@ impl GetResponse {
         Self { siblings, context, info }
     }
 
-    /// The value with the latest timestamp, or `None` if the key has no value. Ignores other
-    /// siblings.
-    pub fn value(&self) -> Option<&[u8]> {
-        self.find_latest_sibling().map(|sibling| sibling.value.as_slice())
+    /// The value, or `None` if the key has none.
+    ///
+    /// # Errors
+    /// [`ClientError::Siblings`] if the key has values that differ. A write with the
+    /// [`context`](Self::context) would replace those that the program has not seen.
+    pub fn value(&self) -> Result<Option<&[u8]>, ClientError> {
+        Ok(self.find_only_sibling()?.map(|sibling| sibling.value.as_slice()))
     }
 
     /// Like [`value`](Self::value), but returns the value itself.
-    pub fn into_value(mut self) -> Option<Vec<u8>> {
-        self.siblings.retain(|sibling| !sibling.tombstone);
-        self.siblings.into_iter().max_by_key(|sibling| sibling.hlc).map(|sibling| sibling.value)
+    pub fn into_value(self) -> Result<Option<Vec<u8>>, ClientError> {
+        self.find_only_sibling()?;
+        Ok(self.siblings.into_iter().find(|sibling| !sibling.tombstone).map(|only| only.value))
     }
 
     /// The counter, set, register or map of the key; `None` if it has no value, or plain bytes.
-    pub fn typed_value(&self) -> Option<&TypedValue> {
-        self.siblings.iter().find_map(|sibling| sibling.typed.as_ref())
+    /// Fails like [`value`](Self::value), if plain bytes were written beside it.
+    pub fn typed_value(&self) -> Result<Option<&TypedValue>, ClientError> {
+        Ok(self.find_only_sibling()?.and_then(|sibling| sibling.typed.as_ref()))
+    }
+
+    /// The value with the latest timestamp, as with last write wins. Ignores other siblings.
+    pub fn newest_value(&self) -> Option<&[u8]> {
+        self.list_values().max_by_key(|sibling| sibling.hlc).map(|newest| newest.value.as_slice())
     }
 
     /// Whether the key has a value.
     pub fn exists(&self) -> bool {
-        self.find_latest_sibling().is_some()
+        self.list_values().next().is_some()
     }
 
-    fn find_latest_sibling(&self) -> Option<&Sibling> {
-        self.siblings.iter().filter(|sibling| !sibling.tombstone).max_by_key(|sibling| sibling.hlc)
+    fn list_values(&self) -> impl Iterator<Item = &Sibling> {
+        self.siblings.iter().filter(|sibling| !sibling.tombstone)
+    }
+
+    fn find_only_sibling(&self) -> Result<Option<&Sibling>, ClientError> {
+        let mut values = self.list_values();
+        let Some(first) = values.next() else { return Ok(None) };
+        if values.any(|other| (&other.value, &other.typed) != (&first.value, &first.typed)) {
+            return Err(ClientError::Siblings { count: self.list_values().count() });
+        }
+        Ok(Some(first))
     }
 }
 

@@ -41,7 +41,7 @@ impl Client {
     ///     Some(vec![scores.max().unwrap_or(0).max(10)])
     /// };
     /// let response = client.update(b"high score", highest).await?;
-    /// println!("{:?}", response.value());
+    /// println!("{:?}", response.value()?);
     /// # Ok(())
     /// # }
     /// ```

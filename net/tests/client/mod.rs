@@ -54,7 +54,7 @@ async fn out_of_order_replies_reach_their_requests() {
         tasks.spawn(async move {
             let key = format!("key {n}");
             let found = client.get(key.as_bytes()).await.unwrap();
-            assert_eq!(found.value(), Some(key.as_bytes()));
+            assert_eq!(found.value().unwrap(), Some(key.as_bytes()));
             assert_eq!(found.context, b"context");
         });
     }
@@ -122,7 +122,7 @@ async fn request_goes_to_the_core_that_owns_the_key() {
     assert_eq!(client.layout().node_id(), NodeId(42));
     for n in 0..100_u32 {
         let key = n.to_le_bytes();
-        assert_eq!(client.get(&key).await.unwrap().value(), Some(&key[..]));
+        assert_eq!(client.get(&key).await.unwrap().value().unwrap(), Some(&key[..]));
     }
     assert_eq!(node.accepted(), 4);
 }
@@ -162,7 +162,7 @@ async fn stalled_connection_is_replaced() {
     let client = Client::builder().stall_timeout(timeout).connect(&node.address).await.unwrap();
     let options = RequestOptions::new().timeout(Duration::from_millis(30));
     client.get_with(b"k", &options).await.unwrap_err();
-    assert_eq!(client.get(b"k").await.unwrap().value(), Some(&b"v"[..]));
+    assert_eq!(client.get(b"k").await.unwrap().value().unwrap(), Some(&b"v"[..]));
 }
 
 #[tokio::test]
@@ -308,7 +308,7 @@ async fn malformed_reply_closes_the_connection_and_is_retried() {
     })
     .await;
     let client = Client::connect(&node.address).await.unwrap();
-    assert_eq!(client.get(b"k").await.unwrap().value(), Some(&b"v"[..]));
+    assert_eq!(client.get(b"k").await.unwrap().value().unwrap(), Some(&b"v"[..]));
 }
 
 #[tokio::test]
@@ -323,7 +323,7 @@ async fn reply_with_unknown_request_id_is_ignored() {
     })
     .await;
     let client = Client::connect(&node.address).await.unwrap();
-    assert_eq!(client.get(b"k").await.unwrap().value(), Some(&b"v"[..]));
+    assert_eq!(client.get(b"k").await.unwrap().value().unwrap(), Some(&b"v"[..]));
 }
 
 #[tokio::test]
@@ -357,7 +357,7 @@ async fn large_values_round_trip() {
     let value: Vec<u8> = (0..4_000_000_u32).map(|n| (n % 251) as u8).collect();
     for n in 0..4_u8 {
         client.put(&[n], &value).await.unwrap();
-        assert!(client.get(&[n]).await.unwrap().value() == Some(&value[..]));
+        assert!(client.get(&[n]).await.unwrap().value().unwrap() == Some(&value[..]));
     }
 }
 
@@ -375,7 +375,7 @@ fn blocking_client_works_from_several_threads() {
                 for n in 0..50 {
                     client.put(&[thread, n], b"v").unwrap();
                     let found = client.get(&[thread, n]).unwrap();
-                    assert_eq!(found.value(), Some(&[thread, n][..]));
+                    assert_eq!(found.value().unwrap(), Some(&[thread, n][..]));
                 }
             })
         })

@@ -120,7 +120,7 @@ async fn lost_write_without_token_is_not_retried() {
 async fn lost_read_is_retried() {
     let (node, seen) = start_node_that_disconnects_once().await;
     let client = Client::connect(&node.address).await.unwrap();
-    assert_eq!(client.get(b"k").await.unwrap().into_value(), Some(b"v".to_vec()));
+    assert_eq!(client.get(b"k").await.unwrap().into_value().unwrap(), Some(b"v".to_vec()));
     assert_eq!(seen.lock().unwrap().len(), 2);
 }
 

@@ -91,7 +91,7 @@ async fn read_that_timed_out_on_one_node_is_retried_on_another() {
     };
     let cluster = Cluster::start(2, times_out).await;
     let key = find_key_on(&[0], 2);
-    assert_eq!(cluster.connect(0).await.get(&key).await.unwrap().value(), Some(&b"v"[..]));
+    assert_eq!(cluster.connect(0).await.get(&key).await.unwrap().value().unwrap(), Some(&b"v"[..]));
     assert_eq!(cluster.list_receivers(), [0, 1]);
     let error = cluster.connect_pinned(0).await.get(&key).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::DeadlineExceeded), "there is no other node");
@@ -112,7 +112,7 @@ async fn unresponsive_node_leaves_time_for_another_one() {
     let client = Client::connect(&cluster.nodes[1].address).await.unwrap();
     let options = RequestOptions::new().timeout(Duration::from_millis(600));
     let response = client.get_with(&find_key_on(&[0], 2), &options).await.unwrap();
-    assert_eq!(response.value(), Some(&b"v"[..]));
+    assert_eq!(response.value().unwrap(), Some(&b"v"[..]));
 }
 
 #[tokio::test]

@@ -55,7 +55,9 @@ async fn multi_get_sends_each_key_to_its_first_replica() {
     let mut keys: Vec<Vec<u8>> = (0..600_u32).map(|n| n.to_le_bytes().to_vec()).collect();
     keys.push(Vec::new());
     let results = client.multi_get(&keys).await;
-    assert!(results[..600].iter().all(|found| found.as_ref().unwrap().value() == Some(b"v")));
+    assert!(
+        results[..600].iter().all(|found| found.as_ref().unwrap().value().unwrap() == Some(b"v"))
+    );
     assert!(matches!(results[600], Err(ClientError::InvalidSize { .. })));
     for (at, request) in cluster.log.lock().unwrap().iter() {
         assert_eq!(*at, find_replicas(request.key(), 3)[0]);

@@ -66,17 +66,17 @@ async fn concurrent_updates_merge_all_siblings() {
     let cluster = Cluster::start(2, serve).await;
     let client = cluster.connect(0).await;
     let found = client.update(b"k", merge_with_byte(1)).await.unwrap();
-    assert_eq!(found.value(), Some(&[1][..]));
+    assert_eq!(found.value().unwrap(), Some(&[1][..]));
     // Blind writes add siblings.
     client.put(b"k", &[2]).await.unwrap();
     client.put(b"k", &[3]).await.unwrap();
     assert_eq!(client.get(b"k").await.unwrap().siblings.len(), 3);
     let found = client.update(b"k", merge_with_byte(4)).await.unwrap();
     assert_eq!(found.siblings.len(), 1);
-    assert_eq!(found.value(), Some(&[1, 2, 3, 4][..]));
+    assert_eq!(found.value().unwrap(), Some(&[1, 2, 3, 4][..]));
     // Without a merged value the key stays unchanged.
     let unchanged = client.update(b"k", |_| None).await.unwrap();
-    assert_eq!(unchanged.value(), Some(&[1, 2, 3, 4][..]));
+    assert_eq!(unchanged.value().unwrap(), Some(&[1, 2, 3, 4][..]));
     // Concurrent updates lose no element.
     let mut tasks = tokio::task::JoinSet::new();
     for byte in 10..18 {
@@ -88,7 +88,7 @@ async fn concurrent_updates_merge_all_siblings() {
     }
     let found = client.update(b"k", merge_with_byte(20)).await.unwrap();
     let expected = [1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 20];
-    assert_eq!(found.value(), Some(&expected[..]));
+    assert_eq!(found.value().unwrap(), Some(&expected[..]));
 }
 
 #[tokio::test]

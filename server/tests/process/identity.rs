@@ -49,7 +49,9 @@ fn cluster_preserves_data_and_n_when_all_addresses_change() {
     nodes.into_iter().for_each(Node::stop);
     let nodes = start_pair(dir.path(), [reserve_port(), reserve_port()], "1");
     let carts = connect_pinned(&nodes[1]).keyspace("carts");
-    wait_until("both nodes respond", || carts.get(b"k").is_ok_and(|found| found.value().is_some()));
+    wait_until("both nodes respond", || {
+        carts.get(b"k").is_ok_and(|found| found.value().unwrap().is_some())
+    });
     assert_eq!(carts.topology().unwrap().unwrap().replicas, 2);
 }
 

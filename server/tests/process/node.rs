@@ -35,7 +35,7 @@ fn put_keys(client: &Client, keys: std::ops::Range<u32>) {
 fn check_keys(client: &Client, keys: std::ops::Range<u32>) {
     for n in keys {
         let found = client.get(&make_key(n)).unwrap();
-        assert_eq!(found.value(), Some(&make_value(n)[..]), "key {n}");
+        assert_eq!(found.value().unwrap(), Some(&make_value(n)[..]), "key {n}");
     }
 }
 
@@ -92,7 +92,7 @@ fn larger_values_stay_readable_after_the_limit_is_lowered() {
     lowered.env("CORONET_LIMITS_VALUE", "1 KiB");
     let args = ["--data-dir", dir.path().to_str().unwrap(), "--cores", "1"];
     let node = Node::start_with(&mut lowered, reserve_port(), &args);
-    assert_eq!(node.connect_client().get(b"k").unwrap().value(), Some(&value[..]));
+    assert_eq!(node.connect_client().get(b"k").unwrap().value().unwrap(), Some(&value[..]));
     assert!(node.connect_client().put(b"k", &value).is_err());
     node.stop();
 }
@@ -141,7 +141,7 @@ fn dev_cluster_serves_and_ends_with_its_parent() {
             }
             std::thread::sleep(Duration::from_millis(20));
         };
-        assert_eq!(found.value(), Some(&b"v"[..]));
+        assert_eq!(found.value().unwrap(), Some(&b"v"[..]));
         assert_eq!(found.info.racks, 3);
         assert!(dir.path().join(format!("node-{}", node + 1)).join("node").exists());
     }
@@ -376,7 +376,7 @@ fn http_and_binary_clients_see_the_same_data() {
     let head = format!("Content-Type: text/plain\r\nContent-Length: {}", value.len());
     let put = format!("PUT /kv/large HTTP/1.1\r\n{head}\r\n\r\n{value}");
     assert!(exchange_http(&node, &put).contains(r#"{"context":""#));
-    assert_eq!(client.get(b"large").unwrap().value(), Some(value.as_bytes()));
+    assert_eq!(client.get(b"large").unwrap().value().unwrap(), Some(value.as_bytes()));
     let raw = "GET /kv/large HTTP/1.1\r\nAccept: application/octet-stream\r\n\r\n";
     assert!(exchange_http(&node, raw).ends_with(&value));
     let (connect, command) = node.usage_hint[4].split_once("terminal: ").unwrap();
@@ -384,7 +384,7 @@ fn http_and_binary_clients_see_the_same_data() {
     let tried =
         std::process::Command::new("sh").args(["-c", command]).env("no_proxy", "*").output();
     assert!(tried.unwrap().status.success(), "{command}");
-    assert_eq!(client.get(b"note").unwrap().value(), Some(&b"hello"[..]));
+    assert_eq!(client.get(b"note").unwrap().value().unwrap(), Some(&b"hello"[..]));
     node.stop();
 }
 
@@ -400,6 +400,9 @@ fn redis_clients_are_served_if_enabled() {
     let mut replies = String::new();
     socket.read_to_string(&mut replies).unwrap();
     assert_eq!(replies, "+OK\r\n$5\r\nhello\r\n:1\r\n+OK\r\n");
-    assert_eq!(node.connect_client().get(b"greeting").unwrap().value(), Some(&b"hello"[..]));
+    assert_eq!(
+        node.connect_client().get(b"greeting").unwrap().value().unwrap(),
+        Some(&b"hello"[..])
+    );
     node.stop();
 }

@@ -106,7 +106,7 @@ impl Nodes {
                 for n in 0..*count {
                     let found = client.get_with(&make_key(number, n), &strict).unwrap();
                     assert_eq!(
-                        found.value(),
+                        found.value().unwrap(),
                         Some(&n.to_le_bytes()[..]),
                         "client {number}, key {n}"
                     );
@@ -150,7 +150,7 @@ fn run_under_load(addresses: &[String], change: impl FnOnce()) -> Vec<u32> {
             let value = count.to_le_bytes();
             client.put(&key, &value).unwrap_or_else(|error| panic!("put {count}: {error}"));
             let found = client.get(&key).unwrap_or_else(|error| panic!("get {count}: {error}"));
-            assert_eq!(found.value(), Some(&value[..]), "client {number}, key {count}");
+            assert_eq!(found.value().unwrap(), Some(&value[..]), "client {number}, key {count}");
             count += 1;
             // Every key is read back through every node, so their number decides how long the test
             // takes.

@@ -36,6 +36,13 @@ pub struct BenchArgs {
     pub run: RunArgs,
 }
 
+impl BenchArgs {
+    /// Whether it sends requests to a keyspace of Coronet.
+    pub fn has_keyspace(&self) -> bool {
+        self.command.is_none() && matches!(self.run.select_target("", "").1, Protocol::Coronet(_))
+    }
+}
+
 #[derive(Debug, clap::Subcommand)]
 pub enum BenchCommand {
     /// Decide whether B differs from A by more than noise. Exits with code 8 if B is worse.

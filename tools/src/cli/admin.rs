@@ -38,7 +38,6 @@ pub struct ScrubArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(override_usage = "coronet accept-loss [OPTIONS] --yes")]
 pub struct AcceptLossArgs {
     /// Confirm that the data is lost: reads of the quarantined keys no longer fail.
     #[arg(long)]

@@ -119,7 +119,7 @@ impl Store for RemoteStore {
     }
 
     async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, CliError> {
-        Ok(self.client.get_with(key, &self.options).await?.into_value())
+        Ok(self.client.get_with(key, &self.options).await?.into_value()?)
     }
 }
 

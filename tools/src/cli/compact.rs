@@ -19,7 +19,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 pub struct CompactArgs {
     /// Rewrite only this keyspace. Defaults to that of --keyspace, or else to all.
     #[arg(value_name = "KEYSPACE")]
-    name: Option<String>,
+    pub name: Option<String>,
     /// Rewrite on all nodes at once, instead of on the node of --addr.
     #[arg(long)]
     all_nodes: bool,

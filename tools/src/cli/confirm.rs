@@ -1,4 +1,4 @@
-//! Warns an operator before a command gives up writes. A script has confirmed by its options.
+//! The one rule for commands that drop or hide stored data: they need `--yes`, or an answer.
 
 use std::io::{BufRead, IsTerminal, stderr, stdin};
 
@@ -6,31 +6,18 @@ use anstream::eprintln;
 
 use crate::common::exit::CliError;
 
-/// Names the loss: in a warning if `flag` is given, otherwise in the error.
-pub(super) fn require_flag(loss: &str, flag: &str, is_given: bool) -> Result<(), CliError> {
-    if !is_given {
-        return Err(CliError::usage(format!("{loss}: add {flag} to do it")));
+/// Names the loss. Without --yes it asks an operator who has typed the command, and fails in a
+/// script or in `ssh HOST COMMAND`.
+pub(super) fn require_consent(loss: &str, question: &str, has_yes: bool) -> Result<(), CliError> {
+    if !has_yes && !is_typed() {
+        return Err(CliError::usage(format!("{loss}: add --yes to do it")));
     }
     eprintln!("warning: {loss}");
-    Ok(())
-}
-
-/// Always warns. Fails if an operator has typed the command without --yes and does not answer yes.
-pub(super) fn confirm_loss(loss: &str, question: &str, has_yes: bool) -> Result<(), CliError> {
-    eprintln!("warning: {loss}");
-    if has_yes || !is_typed() {
+    if has_yes {
         return Ok(());
     }
     eprintln!("{question} [y/N]");
     read_consent(stdin().lock())
-}
-
-/// Like [`confirm_loss`], but a script or `ssh HOST COMMAND` needs --yes.
-pub(super) fn require_consent(loss: &str, question: &str, has_yes: bool) -> Result<(), CliError> {
-    match is_typed() {
-        true => confirm_loss(loss, question, has_yes),
-        false => require_flag(loss, "--yes", has_yes),
-    }
 }
 
 fn is_typed() -> bool {

@@ -6,9 +6,10 @@ use std::fmt::Write as _;
 use clap::{Args, Subcommand};
 use coronet_net::client::Client;
 use coronet_net::codec::KeyspaceInfo;
+use coronet_net::text::parse_size;
 use serde::Serialize;
 
-use super::confirm::{confirm_loss, require_flag};
+use super::confirm::require_consent;
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
 
@@ -50,7 +51,7 @@ pub struct SetArgs {
     pub name: String,
     #[command(flatten)]
     pub settings: SettingArgs,
-    /// Do not ask before a change to fifo compaction, which drops data.
+    /// Accept that fifo compaction, --lww or a smaller feed drops or hides stored data.
     #[arg(long)]
     pub yes: bool,
 }
@@ -70,17 +71,33 @@ fn parse_switch(text: &str) -> Result<String, &'static str> {
     }
 }
 
-fn confirm_policy(args: &SetArgs) -> Result<(), CliError> {
-    let policy = args.settings.compaction.as_deref().unwrap_or_default().trim();
-    if !policy.to_ascii_lowercase().starts_with("fifo") {
-        return Ok(());
+/// What the new settings drop or hide of the data that a keyspace has stored.
+fn list_losses(new: &SettingArgs, old: &KeyspaceInfo) -> Vec<String> {
+    let name = &old.name;
+    let find = |setting| old.settings.iter().find(|it| it.0 == setting).map(|it| it.1.as_str());
+    let mut losses = Vec::new();
+    if let Some(policy) = new.compaction.as_deref().map(str::trim)
+        && policy.to_ascii_lowercase().starts_with("fifo")
+        && find("compaction") != Some(policy)
+    {
+        losses.push(format!(
+            "within seconds, {policy} deletes the stored data of {name} that exceeds its limits, on \
+             all nodes; another policy does not bring it back"
+        ));
     }
-    let loss = format!(
-        "within seconds, {policy} deletes the stored data of {} that exceeds its limits, on all \
-         nodes; another policy does not bring it back",
-        args.name
-    );
-    confirm_loss(&loss, "Change the policy?", args.yes)
+    if new.lww && find("conflicts") != Some("lww") {
+        losses.push(format!(
+            "--lww hides all but the newest value of each key of {name}, and the key's next write \
+             drops the others"
+        ));
+    }
+    let to_bytes = |size: &str| parse_size(size).unwrap_or(0);
+    if new.feed.as_deref().is_some_and(|size| to_bytes(size) < find("feed").map_or(0, to_bytes)) {
+        losses.push(format!(
+            "this drops changes from the feed of {name}, also if a consumer has not read them"
+        ));
+    }
+    losses
 }
 
 #[derive(Debug, Args)]
@@ -181,7 +198,11 @@ pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, Cli
                     "no setting to change is given: see --help",
                 ));
             }
-            confirm_policy(args)?;
+            let old = client.keyspaces().await?.into_iter().find(|it| it.name == args.name);
+            let losses = old.map(|old| list_losses(&args.settings, &old)).unwrap_or_default();
+            if !losses.is_empty() {
+                require_consent(&losses.join("; "), "change the keyspace?", args.yes)?;
+            }
             (vec![client.alter_keyspace(&args.name, &settings).await?], args.settings.json)
         }
         KeyspaceCommand::Drop { name, yes } => {
@@ -189,7 +210,7 @@ pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, Cli
                 "this deletes all data of {name} on all nodes, and only a restore reuses the name \
                  (`coronet truncate` retains it)"
             );
-            require_flag(&loss, "--yes", *yes)?;
+            require_consent(&loss, "drop the keyspace?", *yes)?;
             client.drop_keyspace(name).await?;
             print(
                 format!("dropped {name}; nodes that are down drop it when they return\n")

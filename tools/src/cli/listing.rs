@@ -33,6 +33,11 @@ struct CursorJson {
 }
 
 pub async fn list_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError> {
+    if args.read.monotonic || args.read.request.sloppy {
+        return Err(CliError::usage(
+            "a listing asks only replicas, and writes nothing back: omit --sloppy and --monotonic",
+        ));
+    }
     if args.sorted {
         return list_sorted_keys(client, args).await;
     }

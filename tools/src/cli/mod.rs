@@ -19,12 +19,12 @@ mod confirm;
 mod debug;
 mod dev;
 pub mod doctor;
+mod global_options;
 mod health;
 mod identity;
 mod key;
 mod key_sort;
 mod keyspace;
-mod keyspace_flag;
 mod listing;
 mod manuals;
 mod mutate;
@@ -56,6 +56,8 @@ use std::sync::LazyLock;
 
 use clap::ArgMatches;
 use coronet_net::text::escape_controls;
+use rustix::fs::Mode;
+use rustix::process::umask;
 use serde::Serialize;
 
 use crate::common::args::{DurabilityArg, GlobalArgs, parse_words};
@@ -67,6 +69,7 @@ use crate::files::verify::verify_tree;
 use crate::lab;
 use crate::offline;
 use client::RemoteStore;
+use confirm::require_consent;
 use options::{CliArgs, Command};
 
 /// Set by a command that has failed before it prints, so that `| head` cannot make it a success.
@@ -77,13 +80,18 @@ pub fn main() -> ExitCode {
     to_exit_code(run(&options, &matches))
 }
 
-/// `matches` tell whether `--keyspace` stands on the command line.
+/// `matches` tell which global options stand on the command line.
 fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
     // A script that sets it would otherwise get other behavior without notice.
     if std::env::var_os("CORONET_COMPAT").is_some() {
         return Err(CliError::usage(
             "CORONET_COMPAT is no longer supported: unset it, and see docs/UPGRADING.md",
         ));
+    }
+    global_options::refuse_unused(options, matches)?;
+    // Backups, exports, traces and pages have keys or values. Man pages are for all users.
+    if !matches!(options.command, Command::Man { .. }) {
+        umask(umask(Mode::empty()) | Mode::RWXG | Mode::RWXO);
     }
     match &options.command {
         // They create the login files, which the environment may already name.
@@ -106,9 +114,6 @@ fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
         }
         Command::Sim { args } => {
             Err(simulator::explain_start_error(simulator::build_command().args(args).exec()))
-        }
-        Command::Prove(_) if keyspace_flag::is_given(matches) => {
-            Err(CliError::usage("prove creates a keyspace of its own: omit --keyspace"))
         }
         Command::Prove(args) => prove::prove_cluster(addr, args).map(|()| Exit::Ok.into()),
         Command::Blob(command) => offline::blob::run(command).map(ExitCode::from),
@@ -140,19 +145,19 @@ fn check_consent(command: &Command) -> Result<(), CliError> {
         Command::AcceptLoss(args) => {
             let loss = "this gives up the quarantined data of the node, so reads can return older \
                         values, deleted ones or none";
-            confirm::require_flag(loss, "--yes", args.yes)
+            require_consent(loss, "accept the loss?", args.yes)
         }
-        Command::Cluster(cluster_change::ClusterCommand::Finish { force }) => {
+        Command::Cluster(cluster_change::ClusterCommand::Finish { yes }) => {
             let loss = "this gives up the writes that only the leaving nodes have, and an old \
                         replica that is cut off can return outdated values";
-            confirm::require_flag(loss, "--force", *force)
+            require_consent(loss, "finish the change?", *yes)
         }
         Command::Region(region::RegionAction::Remove { name, yes }) => {
             let loss = format!(
                 "this gives up the writes of region {name} that have not arrived here, and the \
                  region can never return"
             );
-            confirm::require_flag(&loss, "--yes", *yes)
+            require_consent(&loss, "remove the region?", *yes)
         }
         _ => Ok(()),
     }
@@ -160,7 +165,6 @@ fn check_consent(command: &Command) -> Result<(), CliError> {
 
 /// Runs the subcommands that use the client library.
 async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, CliError> {
-    keyspace_flag::warn_if_ignored(&options.command, matches);
     check_consent(&options.command)?;
     let GlobalArgs { addr, keyspace, .. } = &options.global;
     let in_keyspace = async |request| {
@@ -213,7 +217,7 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
             let name = args
                 .name
                 .clone()
-                .or_else(|| keyspace_flag::find_selected(&options.global, matches));
+                .or_else(|| global_options::find_selected(&options.global, matches));
             repair::repair_replicas(
                 &client::connect(addr).await?,
                 &repair::RepairArgs { name, ..*args },
@@ -233,7 +237,7 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
         Command::Export(args) => records::export(&options.global, args).await.map(|()| Exit::Ok),
         Command::Compact(args) => {
             let client = client::connect_pinned(addr).await?;
-            let selected = keyspace_flag::is_set(matches).then_some(keyspace);
+            let selected = global_options::has_keyspace(matches).then_some(keyspace);
             compact::compact_keyspaces(&client, args, selected).await.map(|()| Exit::Ok)
         }
         Command::Truncate(args) => truncate::truncate_keyspace(&client::connect(addr).await?, args)

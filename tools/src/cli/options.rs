@@ -57,7 +57,7 @@ pub enum Command {
     #[command(visible_alias = "set")]
     Put(PutArgs),
     /// Print the value of a key as raw bytes, a typed value as JSON. Exits with code 3 if it has
-    /// none.
+    /// none, and with code 4 if it has several that differ.
     Get(GetArgs),
     /// Delete a key.
     #[command(visible_aliases = ["del", "rm"])]
@@ -233,7 +233,7 @@ pub struct PutArgs {
     #[arg(long)]
     pub json: bool,
     /// Write only if the key has no value; otherwise print it and exit with code 9.
-    #[arg(long, conflicts_with_all = ["if_unchanged", "context", "w"])]
+    #[arg(long, conflicts_with_all = ["if_unchanged", "context", "w", "sloppy"])]
     pub if_absent: bool,
     #[command(flatten)]
     pub unchanged: UnchangedArg,
@@ -243,7 +243,7 @@ pub struct PutArgs {
 pub struct UnchangedArg {
     /// Write only if the key still has the value for which --json printed this context; otherwise
     /// print the current value and exit with code 9.
-    #[arg(long, value_name = "CONTEXT", conflicts_with_all = ["context", "w"])]
+    #[arg(long, value_name = "CONTEXT", conflicts_with_all = ["context", "w", "sloppy"])]
     if_unchanged: Option<Token>,
 }
 
@@ -265,7 +265,7 @@ pub struct GetArgs {
     /// Print all siblings and the causal context as JSON.
     #[arg(long)]
     pub json: bool,
-    /// Exit with code 4 if the key has several siblings.
+    /// Exit with code 4 if the key has several siblings, also equal ones or with --json.
     #[arg(long)]
     pub fail_on_siblings: bool,
     /// Print the coordinator, responses and server time to standard error.
@@ -274,7 +274,7 @@ pub struct GetArgs {
     #[command(flatten)]
     pub read: ReadArgs,
     /// Read in one order with conditional writes, from a majority of the replicas.
-    #[arg(long, conflicts_with = "r")]
+    #[arg(long, conflicts_with_all = ["r", "sloppy"])]
     pub linearizable: bool,
 }
 

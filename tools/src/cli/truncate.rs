@@ -4,7 +4,7 @@ use clap::Args;
 use coronet_net::client::{Client, ClientError};
 use futures_util::stream::{self, TryStreamExt};
 
-use super::confirm::require_flag;
+use super::confirm::require_consent;
 use super::print;
 use crate::common::exit::CliError;
 
@@ -14,7 +14,7 @@ const MAX_PENDING_DELETIONS: usize = 128;
 pub struct TruncateArgs {
     /// Name of the keyspace.
     #[arg(value_name = "KEYSPACE")]
-    name: String,
+    pub name: String,
     /// Confirm that the data is lost.
     #[arg(long)]
     yes: bool,
@@ -25,7 +25,8 @@ pub(super) async fn truncate_keyspace(
     args: &TruncateArgs,
 ) -> Result<(), CliError> {
     let name = &args.name;
-    require_flag(&format!("this deletes all keys of {name} on all nodes"), "--yes", args.yes)?;
+    let loss = format!("this deletes all keys of {name} on all nodes");
+    require_consent(&loss, "delete them?", args.yes)?;
     let client = &client.keyspace(name);
     let keys = stream::try_unfold(client.list(b""), async |mut listing| {
         Ok::<_, ClientError>(listing.next().await?.map(|listed| (listed.key, listing)))

@@ -7,6 +7,7 @@ use coronet_net::report::{NodeRelease, VersionStatus};
 use coronet_ring::NodeId;
 use coronet_ring::topology::ClusterVersion;
 
+use super::confirm::require_consent;
 use super::print;
 use crate::common::exit::{CliError, Exit};
 
@@ -25,15 +26,14 @@ pub(super) async fn raise_version(client: &Client, args: &UpgradeArgs) -> Result
         print(
             format!("cluster version {current} is the newest that the nodes support\n").as_bytes(),
         )?;
-    } else if args.yes {
+    } else {
+        let loss = format!(
+            "this raises the cluster version from {current} to {newest}; afterwards no node can go \
+             back to an earlier release"
+        );
+        require_consent(&loss, "raise the version?", args.yes)?;
         client.raise_cluster_version(ClusterVersion(newest)).await.map_err(describe_failure)?;
         print(format!("raised the cluster version from {current} to {newest}\n").as_bytes())?;
-    } else {
-        let text = format!(
-            "this raises the cluster version from {current} to {newest}; afterwards no node can go \
-             back to an earlier release: confirm with --yes"
-        );
-        return Err(CliError::new(Exit::Usage, text));
     }
     Ok(Exit::Ok)
 }

@@ -16,6 +16,7 @@ use super::options::{DeleteArgs, GetArgs, PutArgs, RouteArgs, WriteArgs};
 use super::render::{JsonBytes, ValueJson, encode_token};
 use super::{print, print_json};
 use crate::bench::histogram::format_micros;
+use crate::common::args::DurabilityArg;
 use crate::common::exit::{CliError, Exit};
 
 pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError> {
@@ -27,10 +28,22 @@ pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError
     let value = read_value(args.value.as_deref(), client.layout().limits().max_value.into())?;
     let result = match args.if_absent.then_some(Condition::Absent).or(args.unchanged.to_condition())
     {
-        Some(condition) => client.put_if_with(&key, &value, condition, &options).await?,
+        Some(condition) => {
+            refuse_buffered(&args.write)?;
+            client.put_if_with(&key, &value, condition, &options).await?
+        }
         None => Ok(client.put_with(&key, &value, &options).await?),
     };
     print_write_result(result, &args.key, &args.write, args.json)
+}
+
+fn refuse_buffered(write: &WriteArgs) -> Result<(), CliError> {
+    match write.durability {
+        DurabilityArg::Durable => Ok(()),
+        DurabilityArg::Buffered => {
+            Err(CliError::usage("a conditional write is always durable: omit --durability"))
+        }
+    }
 }
 
 /// A missing value must not empty the key: it may be an unset variable, or have been parsed as an
@@ -69,7 +82,10 @@ fn read_standard_input(limit: u64) -> Result<Vec<u8>, CliError> {
 pub async fn delete_key(client: &Client, args: &DeleteArgs) -> Result<Exit, CliError> {
     let (key, options) = (args.key.to_bytes()?, args.write.to_options());
     let result = match args.unchanged.to_condition() {
-        Some(condition) => client.delete_if_with(&key, condition, &options).await?,
+        Some(condition) => {
+            refuse_buffered(&args.write)?;
+            client.delete_if_with(&key, condition, &options).await?
+        }
         None => Ok(client.delete_with(&key, &options).await?),
     };
     print_write_result(result, &args.key, &args.write, args.json)
@@ -89,14 +105,16 @@ fn print_write_result(
         Ok(stored) => return print_write(key, &stored, json),
         Err(current) => current,
     };
-    let state = if current.exists() {
-        "its current value follows"
-    } else {
-        "it has no value, `put --if-absent` creates one"
+    let (state, can_print) = match current.value() {
+        Ok(None) => ("it has no value, `put --if-absent` creates one", true),
+        Ok(Some(_)) => ("its current value follows", true),
+        Err(_) => ("it has several values, which --json prints", json),
     };
     eprintln!("the condition is false, the key was not written: {state}");
     super::EXIT_ON_CLOSED_OUTPUT.get_or_init(|| Exit::ConditionFailed as u8);
-    print_values(key, current, json)?;
+    if can_print {
+        print_values(key, current, json)?;
+    }
     Ok(Exit::ConditionFailed)
 }
 
@@ -165,9 +183,8 @@ pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError
 }
 
 fn print_values(key: &KeyArg, mut found: GetResponse, json: bool) -> Result<(), CliError> {
-    // The newest value first: it is printed without --json.
-    found.siblings.sort_by_key(|sibling| std::cmp::Reverse((!sibling.tombstone, sibling.hlc)));
     if json {
+        found.siblings.sort_by_key(|sibling| std::cmp::Reverse((!sibling.tombstone, sibling.hlc)));
         let siblings = found.siblings.iter().map(|sibling| SiblingJson {
             value: ValueJson::of(sibling),
             hlc: sibling.hlc.0,
@@ -180,9 +197,9 @@ fn print_values(key: &KeyArg, mut found: GetResponse, json: bool) -> Result<(), 
             unconfirmed: found.info.acks == 0,
         };
         print_json(&json)?;
-    } else if let Some(typed) = found.siblings.first().and_then(|newest| newest.typed.as_ref()) {
+    } else if let Some(typed) = found.typed_value()? {
         print_typed_value(&typed.into())?;
-    } else if let Some(value) = found.value() {
+    } else if let Some(value) = found.value()? {
         print(value)?;
         if std::io::stdout().is_terminal() && !value.ends_with(b"\n") {
             print(b"\n")?;

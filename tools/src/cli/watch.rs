@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::key::{escape_key, parse_key};
 use super::render::{JsonBytes, Token, ValueJson, encode_token};
-use super::replace_file::{PUBLIC_MODE, replace_file};
+use super::replace_file::{SECRET_MODE, replace_file};
 use super::{is_output_terminal, print, print_json};
 use crate::common::exit::{CliError, Exit};
 
@@ -140,5 +140,5 @@ fn load_position(path: &Path) -> Result<Option<Vec<u8>>, CliError> {
 
 fn store_position(watch: &Watch, args: &WatchArgs) -> Result<(), CliError> {
     let Some(path) = &args.position_file else { return Ok(()) };
-    replace_file(path, &format!("{}\n", encode_token(watch.position())), PUBLIC_MODE)
+    replace_file(path, &format!("{}\n", encode_token(watch.position())), SECRET_MODE)
 }

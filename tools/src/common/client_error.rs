@@ -8,6 +8,8 @@ use super::exit::{CliError, Exit};
 const RETRY_ADVICE: &str = "try again; `coronet top` shows the node's load";
 const IN_DOUBT_ADVICE: &str =
     "see `coronet status` and the node's log, and check the result before you repeat it";
+const SIBLINGS_ADVICE: &str = "`get --json` prints all of them, `put --context` replaces them, \
+                               and --lww takes the newest";
 const CHECK_TLS_ADVICE: &str = "check that the node uses TLS, that --ca is its authority, and that its \
                          certificate names this address";
 pub const CHECK_PORT_ADVICE: &str = "check that --addr is the client port of a Coronet node (4720 by default), \
@@ -15,6 +17,10 @@ pub const CHECK_PORT_ADVICE: &str = "check that --addr is the client port of a C
 
 impl From<ClientError> for CliError {
     fn from(error: ClientError) -> CliError {
+        if let ClientError::Siblings { count } = error {
+            let text = format!("the key has {count} concurrent values: {SIBLINGS_ADVICE}");
+            return CliError::new(Exit::Siblings, text);
+        }
         let advice = suggest_fix(&error).map(|advice| format!("; {advice}")).unwrap_or_default();
         CliError::new(to_exit(&error), format!("{error}{advice}"))
     }
@@ -24,6 +30,7 @@ impl From<ClientError> for CliError {
 fn suggest_fix(error: &ClientError) -> Option<&'static str> {
     Some(match error {
         ClientError::InvalidAddress(_) | ClientError::InvalidSize { .. } => return None,
+        ClientError::Siblings { .. } => return None,
         ClientError::Protocol(_) => CHECK_PORT_ADVICE,
         _ if error.possibly_applied() => IN_DOUBT_ADVICE,
         ClientError::Connect { source, .. } => match source.kind() {
@@ -81,6 +88,7 @@ fn suggest_fix_for_code(code: ErrorCode) -> Option<&'static str> {
 fn to_exit(error: &ClientError) -> Exit {
     match error {
         ClientError::InvalidAddress(_) | ClientError::InvalidSize { .. } => Exit::Usage,
+        ClientError::Siblings { .. } => Exit::Siblings,
         ClientError::Protocol(_) => Exit::Failed,
         ClientError::Timeout { .. } => Exit::InDoubt,
         _ if error.possibly_applied() => Exit::InDoubt,

@@ -15,7 +15,7 @@ pub enum Exit {
     Usage = 2,
     /// The key has no value.
     NotFound = 3,
-    /// The key has several siblings and `--fail-on-siblings` was given.
+    /// The key has several values, and the command wants one.
     Siblings = 4,
     /// The server is unreachable or refuses temporarily; nothing was applied. Includes an unknown
     /// keyspace, because a new one may not have reached the node yet.
@@ -39,7 +39,7 @@ Exit codes:
   1  any other failure
   2  invalid arguments
   3  the key has no value
-  4  the key has several siblings (get --fail-on-siblings)
+  4  the key has several values; `get --json` prints them
   5  server unreachable, temporarily refusing or without this keyspace; nothing was applied
   6  no reply in time: a write may or may not have been applied
   7  the login failed, or the user lacks a right

@@ -13,7 +13,7 @@ const DEFAULT_RESULTS_DIR: &str = "lab-results";
 #[derive(Debug, Args)]
 pub struct LabArgs {
     #[command(subcommand)]
-    pub(super) command: Option<LabCommand>,
+    pub(crate) command: Option<LabCommand>,
     #[command(flatten)]
     pub(super) run: RunArgs,
 }

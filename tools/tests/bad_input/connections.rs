@@ -413,6 +413,6 @@ fn client_splits_multi_get_to_fit_small_frames() {
     let client = Client::connect(server.addr.as_str()).unwrap();
     let keys: Vec<_> = (0..1000).map(|n| format!("{n:0100}")).collect();
     for result in client.multi_get(&keys) {
-        assert_eq!(result.unwrap().value(), None);
+        assert_eq!(result.unwrap().value().unwrap(), None);
     }
 }

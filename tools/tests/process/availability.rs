@@ -41,7 +41,7 @@ fn last_node_serves_at_the_level_available_of_a_request_or_keyspace() {
     let carts = client.keyspace("carts");
     let add_tea = |old: &[Sibling]| Some([&old[0].value[..], b", tea"].concat());
     assert!(carts.update_with(b"anna", &RequestOptions::new().r(Quorum(2)), add_tea).is_err());
-    assert_eq!(carts.update(b"anna", add_tea).unwrap().value(), Some(&b"milk, tea"[..]));
+    assert_eq!(carts.update(b"anna", add_tea).unwrap().value().unwrap(), Some(&b"milk, tea"[..]));
     run_line(addr, "keyspace set carts --w quorum");
     assert!(carts.update(b"anna", |_| None).is_err());
     expect_failure(addr, "put anna tea --keyspace carts", 5, "`available`");

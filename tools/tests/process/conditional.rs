@@ -80,16 +80,16 @@ fn check_library(client: &Client) {
     let token = RequestOptions::new().token([7; 16]);
     let create = || client.put_if_with(b"k", b"1", Condition::Absent, &token).unwrap();
     let first = create().unwrap();
-    assert_eq!(put(b"2", Condition::Absent).unwrap_err().value(), Some(&b"1"[..]));
+    assert_eq!(put(b"2", Condition::Absent).unwrap_err().value().unwrap(), Some(&b"1"[..]));
     let second = put(b"2", Condition::Unchanged(&first.context)).unwrap();
     let repeated = create().expect("a repetition reports its first attempt");
     let current = put(b"3", Condition::Unchanged(&repeated.context)).unwrap_err();
-    assert_eq!(current.value(), Some(&b"2"[..]));
+    assert_eq!(current.value().unwrap(), Some(&b"2"[..]));
 
     client.put(b"k", b"plain").unwrap();
     let current =
         client.delete_if(b"k", Condition::Unchanged(&second.context)).unwrap().unwrap_err();
-    assert_eq!(current.value(), Some(&b"plain"[..]));
+    assert_eq!(current.value().unwrap(), Some(&b"plain"[..]));
     client.delete_if(b"k", current.unchanged()).unwrap().unwrap();
     assert!(!client.get(b"k").unwrap().exists());
     let expiring = RequestOptions::new().ttl(Duration::from_millis(50));
@@ -99,7 +99,7 @@ fn check_library(client: &Client) {
 
 fn parse_count(found: &GetResponse) -> usize {
     assert!(found.siblings.len() <= 1, "{found:?}");
-    found.value().map_or(0, |value| str::from_utf8(value).unwrap().parse().unwrap())
+    found.value().unwrap().map_or(0, |value| str::from_utf8(value).unwrap().parse().unwrap())
 }
 
 /// Returns the counts that this client has written.

@@ -42,7 +42,9 @@ fn replicas_receive_a_large_set_as_deltas() {
     for client in &clients {
         deltas += client.stats().unwrap().get("node.deltas_merged").unwrap();
         let found = client.multi_get(&[b"set"]).remove(0).unwrap();
-        assert!(matches!(found.typed_value(), Some(TypedValue::Set(set)) if set.len() == 991));
+        assert!(
+            matches!(found.typed_value().unwrap(), Some(TypedValue::Set(set)) if set.len() == 991)
+        );
     }
     assert!(deltas > 0);
 }
@@ -69,6 +71,8 @@ fn flushed_sets_are_patched_and_survive_a_kill() {
     let client = cluster.connect_client(0);
     for key in 0..24 {
         let found = client.multi_get(&[&[key]]).remove(0).unwrap();
-        assert!(matches!(found.typed_value(), Some(TypedValue::Set(set)) if set.len() == 202));
+        assert!(
+            matches!(found.typed_value().unwrap(), Some(TypedValue::Set(set)) if set.len() == 202)
+        );
     }
 }

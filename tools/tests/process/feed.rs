@@ -91,7 +91,7 @@ fn watch_resumes_after_a_crash_but_not_after_the_feed_was_off() {
     assert_eq!(changes, ["put\ta/1\tx", "delete\ta/1", "put\ta/1\t7"]);
     expect_failure(&node.addr, &watch.replacen("a/", "b/", 1), 2, "another prefix");
 
-    run_line(&node.addr, "keyspace set default --feed off");
+    run_line(&node.addr, "keyspace set default --feed off --yes");
     run_line(&node.addr, "keyspace set default --feed 1MiB");
     run_line(&node.addr, "put a/2 after");
     wait_until("the position is too old", || is_too_old(&node.addr, &watch));

@@ -171,7 +171,7 @@ fn isolated_node_refuses_strict_requests_immediately() {
         assert!(is_refused(&error), "{error}");
     }
     let one = minority.get_with(b"k", &with_strict_quorum().r(Quorum(1))).unwrap();
-    assert_eq!(one.value(), Some(&b"before"[..]));
+    assert_eq!(one.value().unwrap(), Some(&b"before"[..]));
     assert_eq!(one.info.acks, 1);
     assert!(!one.info.flags.contains(ReplyFlags::SLOPPY));
 
@@ -230,9 +230,9 @@ fn monotonic_read_fails_until_other_replicas_have_the_value() {
     let one = with_strict_quorum().r(Quorum(1)).w(Quorum(1));
     writer.put_with(b"k", b"new", &one).unwrap();
     // Only one replica has "new": a read here and then elsewhere goes back in time.
-    assert_eq!(writer.get_with(b"k", &one).unwrap().value(), Some(&b"new"[..]));
+    assert_eq!(writer.get_with(b"k", &one).unwrap().value().unwrap(), Some(&b"new"[..]));
     let elsewhere = cluster.connect_client(0).get_with(b"k", &one).unwrap();
-    assert_eq!(elsewhere.value(), Some(&b"old"[..]));
+    assert_eq!(elsewhere.value().unwrap(), Some(&b"old"[..]));
     let monotonic = one.monotonic(true).timeout(Duration::from_secs(2));
     writer.get_with(b"k", &monotonic).expect_err("the value cannot reach another replica");
 
@@ -244,6 +244,10 @@ fn monotonic_read_fails_until_other_replicas_have_the_value() {
             .connect_client(index)
             .get_with(b"k", &with_strict_quorum().r(Quorum(1)))
             .unwrap();
-        assert_eq!(response.value(), Some(&b"new"[..]), "node {index} after the monotonic read");
+        assert_eq!(
+            response.value().unwrap(),
+            Some(&b"new"[..]),
+            "node {index} after the monotonic read"
+        );
     }
 }

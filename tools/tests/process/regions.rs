@@ -126,7 +126,8 @@ fn pair_regions(east: &Region, west: &Region) -> WideAreaNetwork {
     network.accept_connections();
     for (home, name, other) in [(east, "west", west), (west, "east", east)] {
         let addresses = network.expose_cluster(&other.cluster);
-        let mut add = build_command(&home.addr, &["region", "add", name, &addresses]);
+        let mut add = build_command(&home.addr, &["region", "add", name, &addresses, "--yes"]);
+        expect_failure(&home.addr, &format!("region add {name} {addresses}"), 2, "add --yes");
         let mut messages = String::new();
         wait_until("the topology log has a leader", || {
             let output = add.output().unwrap();

@@ -29,7 +29,7 @@ fn drop_reaches_a_node_that_was_down_and_has_altered_the_keyspace_since() {
     cluster.kill_node(0);
     cluster.kill_node(1);
     cluster.restart_node(2);
-    run_line(&nodes[2], "keyspace set carts --lww");
+    run_line(&nodes[2], "keyspace set carts --lww --yes");
     cluster.restart_node(0);
     cluster.restart_node(1);
     for (index, addr) in nodes.iter().enumerate() {

@@ -76,7 +76,11 @@ fn replicas_without_data_or_hints_are_repaired() {
         let client = cluster.connect_client(index);
         for n in 0..KEYS {
             let found = client.get_with(&make_key(n), &own_copy).unwrap();
-            assert_eq!(found.value(), Some(&n.to_le_bytes()[..]), "key {n} of node {index}");
+            assert_eq!(
+                found.value().unwrap(),
+                Some(&n.to_le_bytes()[..]),
+                "key {n} of node {index}"
+            );
         }
     }
     let second_repair = run_repair(&addr);
@@ -104,7 +108,7 @@ fn assert_all_keys(cluster: &Cluster, index: usize, value: &[u8]) {
     let client = cluster.connect_client(index);
     for n in 0..KEYS {
         let found = client.get_with(&make_key(n), &with_strict_quorum().r(Quorum(1))).unwrap();
-        assert!(found.value() == Some(value), "key {n} of node {index}");
+        assert!(found.value().unwrap() == Some(value), "key {n} of node {index}");
     }
 }
 
@@ -195,7 +199,7 @@ fn replaced_disk_accepts_writes_and_returns_no_wrong_value_during_its_rebuild() 
     });
     client.delete_with(&make_key(0), &with_strict_quorum()).unwrap();
     assert_eq!(
-        client.get_with(&make_key(0), &with_strict_quorum().r(Quorum(1))).unwrap().value(),
+        client.get_with(&make_key(0), &with_strict_quorum().r(Quorum(1))).unwrap().value().unwrap(),
         None
     );
     client.put_with(&make_key(0), b"old", &with_strict_quorum()).unwrap();
@@ -230,7 +234,7 @@ fn collected_keys_stay_deleted_when_a_node_is_restored() {
     for n in KEYS..KEYS + 50 {
         cluster::wait_until("a read of all replicas", || {
             let found = client.get_with(&make_key(n), &all);
-            found.inspect(|found| assert_eq!(found.value(), None, "key {n}")).is_ok()
+            found.inspect(|found| assert_eq!(found.value().unwrap(), None, "key {n}")).is_ok()
         });
     }
     assert_eq!(read_counter(&cluster, 0, "node.ghosts_dropped"), 50);

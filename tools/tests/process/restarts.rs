@@ -24,7 +24,7 @@ async fn count_until_over(client: Client, key: u8, progress: Arc<Progress>) {
         count += 1;
     }
     let found = client.get_with(&[key], &with_all_replicas()).await.unwrap();
-    assert_eq!(found.typed_value(), Some(&TypedValue::Counter(count)));
+    assert_eq!(found.typed_value().unwrap(), Some(&TypedValue::Counter(count)));
 }
 
 fn restart_other_nodes(cluster: &mut Cluster, progress: &Progress) {

@@ -10,10 +10,11 @@ use crate::{expect_failure, run_line, split_words, start_node};
 fn arguments_output_and_exit_code_pass_through() {
     let line = "load --nodes 1 --keys 10 --millis 1 --json";
     let direct = Command::new(locate_program("coronet-sim")).args(split_words(line)).output();
-    let output = run_line("", &format!("sim {line} --keyspace ignored"));
+    let output = run_line("", &format!("sim {line}"));
     assert!(output.contains("\"calm\"") && output.as_bytes() == direct.unwrap().stdout, "{output}");
     assert!(run_line("", "sim --help").contains("--seeds <A..B>"));
     assert!(run_line("", "sim load -h").contains("Usage: coronet sim load"));
+    expect_failure("", "sim --seed 1 --keyspace carts", 2, "unexpected argument");
     expect_failure("", "sim --seeds 7", 2, "is not a range");
 }
 

@@ -68,9 +68,14 @@ fn flag_that_is_misplaced_ignored_or_drops_data_is_explained() {
     for (line, code, message) in [
         ("keyspace create --linearizable ids", 2, "before --linearizable"),
         ("keyspace set --linearizable default", 2, "before --linearizable"),
-        ("scrub --now --keyspace default", 0, "--keyspace has no effect"),
-        ("--keyspace carts accept-loss", 2, "--keyspace has no effect"),
-        ("keyspace set default --compaction fifo(max=2GB)", 0, "deletes the stored data"),
+        ("scrub --now --keyspace default", 0, ""),
+        ("--keyspace default accept-loss --yes", 2, "omit --keyspace"),
+        ("truncate default --yes --keyspace carts", 2, "names the keyspace default, not carts"),
+        ("doctor --addr 127.0.0.1:1", 2, "omit --addr"),
+        ("ls --monotonic", 2, "omit --sloppy and --monotonic"),
+        ("put k v --if-absent --sloppy", 2, "cannot be used with"),
+        ("put k v --if-absent --durability buffered", 2, "always durable"),
+        ("keyspace set default --compaction fifo(max=2GB)", 2, "deletes the stored data"),
         ("keyspace set default --compaction fifo(ttl=1.5h) --yes", 0, "deletes the stored data"),
     ] {
         expect_failure(&server.addr, line, code, message);

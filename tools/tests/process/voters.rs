@@ -21,6 +21,8 @@ fn last_node_refuses_changes_until_it_founds_a_new_log() {
     cluster.kill_node(2);
     wait_until("status names the way out", || status().contains("`coronet cluster refound`"));
     let removal = format!("cluster commit --remove {} --remove {}", nodes[1], nodes[2]);
+    expect_failure(addr, &removal, 2, "add --yes");
+    let removal = format!("{removal} --yes");
     expect_failure(addr, &removal, 5, "nothing was changed");
     expect_failure(addr, "cluster refound", 2, "add --yes");
     expect_warning(addr, "cluster refound --yes", "1 of 3 nodes will found");
@@ -34,7 +36,12 @@ fn last_node_refuses_changes_until_it_founds_a_new_log() {
         let text = String::from_utf8(run_coronet(&nodes[1], &["status"]).stdout).unwrap();
         text.contains("2 of 3") && text.contains("refuses this node")
     });
-    expect_failure(&nodes[1], &format!("cluster commit --remove {addr}"), 5, "refuses this node");
+    expect_failure(
+        &nodes[1],
+        &format!("cluster commit --remove {addr} --yes"),
+        5,
+        "refuses this node",
+    );
 }
 
 #[test]

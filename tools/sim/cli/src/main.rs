@@ -15,7 +15,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use coronet_tools::common::args::{GlobalArgs, parse_words};
+use coronet_tools::common::args::parse_words;
 use coronet_tools::common::exit::{CliError, to_exit_code};
 
 use args::{SimArgs, SimCommand};
@@ -24,12 +24,10 @@ use args::{SimArgs, SimCommand};
 #[global_allocator]
 static ALLOCATOR: coronet_server::daemon::Allocator = coronet_server::daemon::Allocator;
 
-/// The line is parsed as one of `coronet`, whose global options may stand anywhere in it.
+/// The line is parsed as one of `coronet`, so that help and errors name that command.
 #[derive(Parser)]
 #[command(name = "coronet", max_term_width = 100)]
 struct CliArgs {
-    #[command(flatten)]
-    _global: GlobalArgs,
     #[command(subcommand)]
     command: Command,
 }

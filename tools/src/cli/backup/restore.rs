@@ -14,7 +14,7 @@ use super::manage::SourceArgs;
 use super::run_with_progress;
 use super::transport::ClientTransport;
 use crate::cli::admin::parse_rate;
-use crate::cli::confirm::confirm_loss;
+use crate::cli::confirm::require_consent;
 use crate::cli::region::restore::{FillTarget, has_partners, wait_for_partners};
 use crate::cli::{print, print_json};
 use crate::common::exit::{CliError, Exit};
@@ -181,7 +181,7 @@ async fn prepare_writes(
         "keys that were deleted after the backup can return{replaced}; a counter that a client, a \
          hint or another restore writes meanwhile can restart from 0 or count twice"
     );
-    confirm_loss(&warning, "restore the backup?", args.yes)?;
+    require_consent(&warning, "restore the backup?", args.yes)?;
     let has_partners = has_partners(&transport.cluster).await?;
     let clock = RestoreClock::open(&transport.cluster, has_partners).await?;
     restore_definitions(transport, reader, args).await?;

@@ -24,7 +24,7 @@ use coronet_net::client::Client;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, PlacementTable};
 
-use super::confirm::confirm_loss;
+use super::confirm::require_consent;
 use super::upgrade::{UpgradeArgs, raise_version};
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
@@ -51,11 +51,10 @@ pub enum ClusterCommand {
     /// Cancel the change that is pending or under way. Possible until the new nodes have all their data.
     Cancel,
     /// End a change whose data has moved, without waiting for nodes that are down or have hints.
-    #[command(override_usage = "coronet cluster finish [OPTIONS] --force")]
     Finish {
         /// Accept the loss of writes that only the leaving nodes have.
-        #[arg(long)]
-        force: bool,
+        #[arg(long = "force", visible_alias = "yes")]
+        yes: bool,
     },
     /// Found a new topology log after a majority of the voters is gone for good. Keeps the data.
     Refound(RefoundArgs),
@@ -104,7 +103,7 @@ pub struct CommitArgs {
     /// Wait until the data has moved.
     #[arg(long)]
     pub wait: bool,
-    /// Accept the losses of --remove without a question. Scripts are warned, but not asked.
+    /// Accept the losses of --remove without a question.
     #[arg(long)]
     pub yes: bool,
 }
@@ -128,7 +127,7 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
             if let Some(plan) = print_plan(&view.await?, &args.change, "moves").await? {
                 if !args.change.remove.is_empty() {
                     let loss = "this gives up the writes that only the removed nodes have";
-                    confirm_loss(loss, "remove the nodes?", args.yes)?;
+                    require_consent(loss, "remove the nodes?", args.yes)?;
                 }
                 send_change(client, &plan.to_command()).await?;
                 if args.wait {

@@ -21,7 +21,7 @@ use futures_util::future::join;
 
 use super::client::connect_pinned;
 use super::cluster_change::send_change;
-use super::confirm::confirm_loss;
+use super::confirm::require_consent;
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
 use coronet_relay::{RegionView, Relay, RelayError};
@@ -46,7 +46,6 @@ pub enum RegionAction {
         merge: bool,
     },
     /// Stop replicating with a region permanently, and collect tombstones without it.
-    #[command(override_usage = "coronet region remove [OPTIONS] --yes <NAME>")]
     Remove {
         name: String,
         /// Confirm that its writes that have not arrived are lost, and that it can never return.
@@ -160,7 +159,7 @@ async fn add_region(
         if !can_merge && !overlap::has_common_partner(&home, &partner) {
             overlap::refuse_common_keys(&client, &partner_client, &home).await?;
         }
-        confirm_loss(RISKS, "add the region?", has_yes)?;
+        require_consent(RISKS, "add the region?", has_yes)?;
     }
     let command = partner.build_addition(name, addresses);
     if !home.regions().has_applied(&command) {

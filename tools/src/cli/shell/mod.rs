@@ -69,7 +69,6 @@ impl Shell {
         let config = Config::builder()
             .max_history_size(MAX_HISTORY_LINES)?
             .history_ignore_space(true)
-            .auto_add_history(true)
             .completion_type(CompletionType::List);
         let mut editor = Editor::<Shell, FileHistory>::with_config(config.build())?;
         let mut history = find_history_path();
@@ -84,6 +83,9 @@ impl Shell {
                 Err(ReadlineError::Eof) => return Ok(()),
                 line => line?,
             };
+            if !has_password(&line) {
+                editor.add_history_entry(&line)?;
+            }
             if let Some(Err(error)) = history.as_ref().map(|path| editor.append_history(path)) {
                 eprintln!(
                     "coronet: cannot save the history: {error}; continuing without it, \
@@ -147,11 +149,28 @@ impl Shell {
     }
 }
 
+/// Whether a URL in the line may have a login, before its host or among its parameters.
+fn has_password(line: &str) -> bool {
+    line.split_once("://").is_some_and(|(_, rest)| rest.contains('@') || rest.contains("password"))
+}
+
 fn find_history_path() -> Option<PathBuf> {
     match std::env::var_os("CORONET_HISTORY") {
         Some(path) => {
             (!path.is_empty()).then(|| expand_path(&path).unwrap_or_else(|_| path.into()))
         }
         None => Some(std::env::home_dir()?.join(".coronet_history")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn login_in_a_url_keeps_its_line_out_of_the_history() {
+        assert!(has_password("import redis://:secret@cache"));
+        assert!(has_password("import 'rediss://cache?password=a b'"));
+        assert!(!has_password("import redis://cache/2") && !has_password("get ann@example.org"));
     }
 }

@@ -125,7 +125,7 @@ fn replies_report_acks_hedging_and_read_repair() {
         slow.pause();
         let read = client.get_with(b"k", &two).unwrap();
         slow.resume();
-        assert_eq!(read.value(), Some(&b"v"[..]));
+        assert_eq!(read.value().unwrap(), Some(&b"v"[..]));
         assert_eq!((read.info.acks, read.info.racks), (2, 2));
         (0..3).for_each(|index| cluster.wait_until_connected(index));
         read.info.flags.contains(ReplyFlags::HEDGED)
@@ -142,7 +142,7 @@ fn replies_report_acks_hedging_and_read_repair() {
     let client = cluster.connect_client(1);
     wait_until("two nodes connect", || client.get_with(b"other", &two).is_ok());
     let repaired = client.get_with(b"missed/0", &two).unwrap();
-    assert_eq!(repaired.value(), Some(&b"v"[..]));
+    assert_eq!(repaired.value().unwrap(), Some(&b"v"[..]));
     assert_eq!(repaired.info.acks, 2);
     assert!(repaired.info.flags.contains(ReplyFlags::REPAIRED), "{:?}", repaired.info);
     let stderr =

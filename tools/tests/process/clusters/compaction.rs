@@ -26,7 +26,7 @@ fn compact_frees_the_space_of_one_node_or_of_all() {
     }
     assert_eq!(compact(&[]), [4, 1]);
     assert_eq!(compact(&["--all-nodes"]), [9, 3]);
-    assert_eq!(client.get(&[7]).unwrap().value(), Some(&value[..]));
+    assert_eq!(client.get(&[7]).unwrap().value().unwrap(), Some(&value[..]));
 
     let fail = |args: &[&str], words: &str| {
         let output = run_coronet(addr, args);

@@ -39,7 +39,7 @@ fn killed_node_fails_no_request_and_gets_missed_writes_as_hints() {
     for n in 0..600_u32 {
         let found =
             other.get_with(&make_key(n), &with_quorum(2)).expect("two of three replicas are up");
-        assert_eq!(found.value(), Some(&n.to_le_bytes()[..]), "key {n}");
+        assert_eq!(found.value().unwrap(), Some(&n.to_le_bytes()[..]), "key {n}");
     }
     // No read repairs the restarted node: hinted handoff must deliver what it missed.
     cluster.restart_node(2);
@@ -49,7 +49,7 @@ fn killed_node_fails_no_request_and_gets_missed_writes_as_hints() {
         (0..600_u32).all(|n| {
             restarted
                 .get_with(&make_key(n), &own)
-                .is_ok_and(|found| found.value() == Some(&n.to_le_bytes()[..]))
+                .is_ok_and(|found| found.value().unwrap() == Some(&n.to_le_bytes()[..]))
         })
     });
 }
@@ -70,7 +70,7 @@ fn rolling_restart_fails_no_request() {
                 let value = done.to_le_bytes();
                 match client.put_with(&key, &value, &with_quorum(2)) {
                     Ok(_) => match client.get_with(&key, &with_quorum(2)) {
-                        Ok(found) if found.value() == Some(&value[..]) => {}
+                        Ok(found) if found.value().unwrap() == Some(&value[..]) => {}
                         other => failed.push(format!("get: {other:?}")),
                     },
                     Err(error) => failed.push(format!("put: {error}")),
@@ -132,7 +132,8 @@ fn killed_cluster_retains_all_writes_and_lists_each_key_once() {
         assert_eq!(distinct, expected, "node {index}");
         let keys: Vec<_> = expected.iter().cloned().chain([b"key/gone".to_vec()]).collect();
         let found = client.multi_get_with(&keys, &with_quorum(2));
-        let values = found.iter().filter(|f| f.as_ref().unwrap().value() == Some(b"kept")).count();
+        let values =
+            found.iter().filter(|f| f.as_ref().unwrap().value().unwrap() == Some(b"kept")).count();
         assert_eq!(values, 200, "node {index}");
         assert_eq!(found.len(), 201, "node {index}");
     }
@@ -241,7 +242,10 @@ fn strict_request_fails_immediately_without_enough_replicas() {
     assert_eq!(bad.code(), Some(ErrorCode::InvalidArgument));
     // Requests with a quorum of 1 still succeed.
     client.put_with(b"one", b"here", &with_quorum(1)).unwrap();
-    assert_eq!(client.get_with(b"one", &with_quorum(1)).unwrap().value(), Some(&b"here"[..]));
+    assert_eq!(
+        client.get_with(b"one", &with_quorum(1)).unwrap().value().unwrap(),
+        Some(&b"here"[..])
+    );
 }
 
 #[test]
@@ -274,7 +278,8 @@ fn fallback_replicas_accept_writes_and_hand_them_off() {
         (0..200).all(|n| {
             let read = restarted.get_with(&make_key(n), &with_strict_quorum().r(Quorum(3)));
             read.is_ok_and(|found| {
-                found.value() == Some(b"new") && !found.info.flags.contains(ReplyFlags::REPAIRED)
+                found.value().unwrap() == Some(b"new")
+                    && !found.info.flags.contains(ReplyFlags::REPAIRED)
             })
         })
     });
@@ -297,7 +302,7 @@ fn concurrent_writes_with_equal_context_become_siblings() {
     left.put_with(b"cart", b"milk eggs bread", &with_context(&both)).unwrap();
     for client in [&left, &right] {
         let merged = client.get_with(b"cart", &with_quorum(2)).unwrap();
-        assert_eq!(merged.value(), Some(&b"milk eggs bread"[..]));
+        assert_eq!(merged.value().unwrap(), Some(&b"milk eggs bread"[..]));
         assert_eq!(merged.siblings.len(), 1);
     }
 }

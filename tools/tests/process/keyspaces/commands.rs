@@ -52,14 +52,13 @@ fn unknown_keyspace_is_named_in_the_error() {
     let get: &[&str] = &["get", "--keyspace", "nowhere", "a"];
     let put = &["put", "--keyspace", "nowhere", "a", "1"];
     let set = &["keyspace", "set", "nowhere", "--ttl", "1h"];
-    let set_beside = &["keyspace", "set", "nowhere", "--ttl", "1h", "--keyspace", "other"];
+    let set_beside = &["keyspace", "set", "nowhere", "--ttl", "1h", "--keyspace", "default"];
     for args in [get, put, set, set_beside] {
         let refused = run_coronet(&server.addr, args);
         let stderr = String::from_utf8(refused.stderr).unwrap();
         assert_eq!(refused.status.code(), Some(5), "{args:?}: {stderr}");
         assert!(stderr.contains("\"nowhere\""), "{args:?}: {stderr}");
         assert!(!stderr.contains("default"), "{args:?}: {stderr}");
-        assert!(!stderr.contains("other"), "{args:?}: {stderr}");
     }
 }
 

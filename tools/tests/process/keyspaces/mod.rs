@@ -75,13 +75,19 @@ fn keyspace_is_usable_on_all_nodes_with_its_own_settings() {
         third.keyspace("single").put(&make_key(n), b"single").unwrap();
     }
     for n in 0..60 {
-        assert_eq!(second.keyspace("carts").get(&make_key(n)).unwrap().value(), Some(&b"cart"[..]));
+        assert_eq!(
+            second.keyspace("carts").get(&make_key(n)).unwrap().value().unwrap(),
+            Some(&b"cart"[..])
+        );
         let found = first.keyspace("single").get(&make_key(n)).unwrap();
-        assert_eq!(found.value(), Some(&b"single"[..]));
+        assert_eq!(found.value().unwrap(), Some(&b"single"[..]));
         assert!(!second.get(&make_key(n)).unwrap().exists(), "key {n} is in the default keyspace");
     }
     third.keyspace("carts").delete(&make_key(7)).unwrap();
-    assert_eq!(first.keyspace("single").get(&make_key(7)).unwrap().value(), Some(&b"single"[..]));
+    assert_eq!(
+        first.keyspace("single").get(&make_key(7)).unwrap().value().unwrap(),
+        Some(&b"single"[..])
+    );
     third.put(b"default only", b"v").unwrap();
     let expected: BTreeSet<_> = (0..60).map(make_key).chain([b"warm".to_vec()]).collect();
     assert_eq!(list_keys(&second.keyspace("single")), expected);
@@ -99,7 +105,7 @@ fn keyspace_is_usable_on_all_nodes_with_its_own_settings() {
         b.put_with(b"both", b"2", &after).unwrap();
         let found = b.get_with(b"both", &with_strict_quorum().r(Quorum(3))).unwrap();
         assert_eq!(found.siblings.len(), siblings, "{name}");
-        assert_eq!(found.value(), Some(&b"2"[..]), "{name}");
+        assert_eq!(found.value().unwrap(), Some(&b"2"[..]), "{name}");
     }
     // A causal context is valid only in its keyspace.
     let context = first.keyspace("carts").get(b"warm").unwrap().context;
@@ -197,7 +203,7 @@ fn restarted_node_receives_keyspaces_and_hints() {
     wait_until("hints arrive", || {
         (0..100).all(|n| {
             let found = restarted.keyspace("later").get_with(&make_key(n), &own);
-            found.is_ok_and(|found| found.value() == Some(b"kept"))
+            found.is_ok_and(|found| found.value().unwrap() == Some(b"kept"))
         })
     });
     assert!(list_keys(&restarted).is_empty(), "a hint was applied to the default keyspace");
@@ -212,7 +218,7 @@ fn restarted_node_receives_keyspaces_and_hints() {
         assert!(has_keyspace(client, "later"));
         wait_until_served(&client.keyspace("later"), 3);
         let found = client.keyspace("later").get(&make_key(3)).unwrap();
-        assert_eq!(found.value(), Some(&b"kept"[..]));
+        assert_eq!(found.value().unwrap(), Some(&b"kept"[..]));
     }
     let policy = ("compaction", "lazy_leveled");
     let altered = clients[1].alter_keyspace("later", &[policy]).unwrap();
@@ -231,7 +237,7 @@ fn assert_keyspaces_served(client: &Client, names: &[&str]) {
     for name in names {
         let keyspace = client.keyspace(name);
         wait_until("the keyspace is served", || keyspace.get(b"k").is_ok());
-        assert_eq!(keyspace.get(b"k").unwrap().value(), Some(name.as_bytes()), "{name}");
+        assert_eq!(keyspace.get(b"k").unwrap().value().unwrap(), Some(name.as_bytes()), "{name}");
         assert!(has_keyspace(client, name), "{name}");
     }
 }

@@ -36,9 +36,12 @@ fn simultaneous_writes_of_an_application_are_kept() {
     for (_, key) in keys() {
         let found = client.get_with(key.as_bytes(), &with_all_replicas().last_write_wins(true));
         let found = found.unwrap();
-        let field =
-            found.typed_value().and_then(|it| it.get_field("f")).and_then(TypedValue::to_bytes);
-        assert_eq!(field.as_deref().or(found.value()), Some(&b"new"[..]), "{key}");
+        let field = found
+            .typed_value()
+            .unwrap()
+            .and_then(|it| it.get_field("f"))
+            .and_then(TypedValue::to_bytes);
+        assert_eq!(field.as_deref().or(found.value().unwrap()), Some(&b"new"[..]), "{key}");
     }
 }
 

@@ -83,9 +83,9 @@ fn export_that_is_imported_twice_is_equal_in_every_format() {
     run_line(addr, "mutate set add old");
     import(addr, "", SAMPLES, 0);
     let client = Client::connect(addr.as_str()).unwrap();
-    assert_eq!(client.get(b"\xff\0").unwrap().value(), Some(&b"\xfb\xff"[..]));
+    assert_eq!(client.get(b"\xff\0").unwrap().value().unwrap(), Some(&b"\xfb\xff"[..]));
     assert_eq!(client.get(b"two").unwrap().siblings.len(), 2);
-    assert_eq!(client.get(b"zero").unwrap().typed_value(), Some(&TypedValue::Counter(0)));
+    assert_eq!(client.get(b"zero").unwrap().typed_value().unwrap(), Some(&TypedValue::Counter(0)));
     for (name, flag) in [("a.jsonl", "-q"), ("a.csv", "-q"), ("a.tsv", "--plain")] {
         let file = scratch.path().join(name).display().to_string();
         run_line(addr, &format!("export {file} {flag}"));

@@ -76,7 +76,9 @@ fn all_control_cores_coordinate_serve_peers_and_store_hints() {
     let own_copy = with_strict_quorum().r(Quorum(1));
     for key in list_keys() {
         wait_until("the hint arrives", || {
-            restarted.get_with(&key, &own_copy).is_ok_and(|found| found.value() == Some(b"missed"))
+            restarted
+                .get_with(&key, &own_copy)
+                .is_ok_and(|found| found.value().unwrap() == Some(b"missed"))
         });
         wait_until("the read is explained", || is_explained_by_coordinator(&restarted, &key));
     }

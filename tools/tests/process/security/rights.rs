@@ -65,7 +65,7 @@ fn user_reaches_only_what_is_granted() {
     let client = site.connect_shop();
     let value = Random(1).draw_bytes(3 << 20);
     client.put(b"shop/large", &value).unwrap();
-    assert!(client.get(b"shop/large").unwrap().value() == Some(&value[..]));
+    assert!(client.get(b"shop/large").unwrap().value().unwrap() == Some(&value[..]));
     let load = "--keys 8 --value-size 100KiB --connections 2 --requests 50 --load --check";
     site.expect_success(&format!("bench {load} --prefix shop/ {SHOP}"));
 }

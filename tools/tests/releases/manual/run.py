@@ -38,7 +38,7 @@ SMALLER_LOADS = {
     "quorum what-if": "quorum what-if --seconds 1",
 }
 PREPARATIONS = {
-    "coronet watch --position-file": "coronet keyspace set default --feed 1MiB",
+    "coronet watch --position-file": "coronet keyspace set default --feed 1MiB --yes",
     'put_if("seat/7"': "coronet put seat/7 bob",
 }
 """What the prose takes for granted, by a part of the code that needs it."""
