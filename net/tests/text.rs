@@ -98,3 +98,30 @@ fn zones_apply_in_every_spelling() {
         assert_eq!(parse(&format!("T12:00:00{zone}")), None, "{zone}");
     }
 }
+
+#[test]
+fn masked_key_keeps_a_quarter_of_its_bytes_up_to_eight_and_can_be_recognized() {
+    for (key, prefix) in [
+        ("abc", ""),
+        ("otp:1234", "ot"),
+        ("sess:0123456789abcdef", "sess:"),
+        (&"0123456789".repeat(20), "01234567"),
+        ("a\"b\n and much more text", "a"),
+        ("東京東京東京", ""),
+    ] {
+        let name = KeyExcerpt::of(key.as_bytes()).format_name(false);
+        assert_eq!(
+            name.split_once('…').map(|(start, hash)| (start, hash.len())),
+            Some((prefix, 16))
+        );
+        let masked = MaskedKey::parse(&name).unwrap();
+        assert_eq!(masked.prefix, prefix);
+        assert!(masked.is_name_of(key.as_bytes()));
+        assert!(!masked.is_name_of(format!("{key}x").as_bytes()));
+    }
+    let key = KeyExcerpt::of(b"a \"long\" key");
+    assert_eq!(key.format_name(true), r#"a \"long\" key"#);
+    let cut = MaskedKey::parse(&KeyExcerpt { start: b"a \"l", ..key }.format_name(true)).unwrap();
+    assert!(cut.prefix == "a" && cut.is_name_of(key.start));
+    assert_eq!(MaskedKey::parse("sess:…12"), None);
+}

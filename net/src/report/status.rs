@@ -1,6 +1,7 @@
 //! The state of a node, as `/status`, the status page and `coronet top` show it.
 //!
-//! Rates and quantiles cover the last 5 to 10 seconds. Keys are escaped to printable ASCII.
+//! Rates and quantiles cover the last 5 to 10 seconds. Keys are escaped, and masked for
+//! a user who may not list them.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,18 +1,18 @@
 //! What travels with a client's request through all cores, until its reply is sent.
 
-use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use coronet_net::Quorum;
-use coronet_net::text::{escape_bytes, escape_start};
-use coronet_ring::KeyspaceId;
+use coronet_net::text::KeyExcerpt;
+use coronet_ring::{KeyspaceId, key_hash};
 
 use super::overload::load_shedding::QueuePosition;
 
 /// An HTTP or Redis client may have given up a request that the node has left unread for longer.
 pub(crate) const MAX_UNREAD_TIME: Duration = Duration::from_secs(1);
 const KEY_START_BYTES: usize = 32;
+const CUT_KEY_BYTES: usize = KEY_START_BYTES - size_of::<u64>();
 
 /// How a request is served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -77,7 +77,7 @@ pub struct RequestTag {
     pub(crate) position: QueuePosition,
 }
 
-/// The first 32 bytes of a key.
+/// A key of up to 32 bytes, or the first 24 bytes and the hash of a longer one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct KeyStart {
     bytes: [u8; KEY_START_BYTES],
@@ -89,17 +89,22 @@ impl KeyStart {
     #[inline]
     pub fn of(key: &[u8]) -> Self {
         let mut bytes = [0; KEY_START_BYTES];
-        let kept = key.len().min(KEY_START_BYTES);
-        bytes[..kept].copy_from_slice(&key[..kept]);
+        match bytes.get_mut(..key.len()) {
+            Some(whole) => whole.copy_from_slice(key),
+            None => {
+                bytes[..CUT_KEY_BYTES].copy_from_slice(&key[..CUT_KEY_BYTES]);
+                bytes[CUT_KEY_BYTES..].copy_from_slice(&key_hash(key).to_le_bytes());
+            }
+        }
         KeyStart { bytes, len: u8::try_from(key.len()).unwrap_or(u8::MAX) }
     }
-}
 
-impl fmt::Display for KeyStart {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.bytes.get(..usize::from(self.len)) {
-            Some(whole) => f.write_str(&escape_bytes(whole)),
-            None => f.write_str(&escape_start(&self.bytes)),
-        }
+    pub fn excerpt(&self) -> KeyExcerpt<'_> {
+        let len = usize::from(self.len);
+        let cut = || {
+            let hash = u64::from_le_bytes(self.bytes.last_chunk().copied().unwrap_or_default());
+            KeyExcerpt { start: &self.bytes[..CUT_KEY_BYTES], len, hash }
+        };
+        self.bytes.get(..len).map_or_else(cut, KeyExcerpt::of)
     }
 }

@@ -176,11 +176,13 @@ fn keys_and_keyspaces_are_shown_by_name() {
     let run = |line| run_line(&server.addr, line);
     run("keyspace create carts");
     let put = format!("--keyspace carts put Zoë/東京\x1b {:05000}", 0);
-    wait_until("top and the log show the key", || {
+    let masked = coronet_net::text::KeyExcerpt::of("Zoë/東京\x1b".as_bytes()).format_name(false);
+    wait_until("top and the log name the key", || {
         run(&put);
         run("top").contains(r"Zoë/東京\x1b")
-            && server.read_log().contains(r#""Zoë/東京\x1b" in keyspace carts"#)
+            && server.read_log().contains(&format!("\"{masked}\" in keyspace carts"))
     });
+    assert!(!server.read_log().contains("東京"));
     run("--keyspace carts delete Zoë/東京\x1b");
     wait_until("stats labels the internal keyspace", || run("stats").contains("(garbage)"));
 }

@@ -1,17 +1,16 @@
-//! Lines of the audit log. They never contain values or passwords, and text of clients is escaped.
+//! Lines of the audit log. They have no values, passwords or whole keys, and text of clients is escaped.
 
 use std::net::SocketAddr;
 
 use coronet_net::codec::{
     AdminRequest, CheckpointAction, ClusterRequest, KeyspaceAction, Request, TraceAction,
 };
-use coronet_net::text::{escape_bytes, escape_start};
+use coronet_net::text::KeyExcerpt;
 use coronet_ring::topology::log::RefoundRequest;
 use coronet_ring::topology::{ClusterVersion, Command};
 
 /// Refusals logged per second, so that a flood neither fills the disk nor displaces other lines.
 const MAX_REFUSALS_PER_SECOND: u64 = 20;
-const MAX_KEY_BYTES: usize = 64;
 const MAX_DETAIL_BYTES: usize = 1024;
 
 /// Limits the rate of lines about refusals.
@@ -82,11 +81,7 @@ pub fn is_audited(request: &Request<'_>) -> bool {
 pub fn describe_request(keyspace: &str, request: &Request<'_>) -> String {
     let op = request.op();
     let describe_key = |key: &[u8]| {
-        let start = match key.len() {
-            ..=MAX_KEY_BYTES => escape_bytes(key),
-            _ => escape_start(&key[..MAX_KEY_BYTES]),
-        };
-        format!("{op} {start} in keyspace {keyspace}")
+        format!("{op} {} in keyspace {keyspace}", KeyExcerpt::of(key).format_name(false))
     };
     match request {
         // The value may be a secret.

@@ -91,6 +91,11 @@ impl User {
         Ok(self.require_right(Right::Write, scope, key).is_ok())
     }
 
+    /// Whether the user may list the keys that begin with `prefix`.
+    pub(crate) fn can_list(&self, scope: Scope<'_>, prefix: &[u8]) -> bool {
+        self.require_right(Right::List, scope, prefix).is_ok()
+    }
+
     fn require_right(&self, right: Right, scope: Scope<'_>, key: &[u8]) -> Result<(), Right> {
         let is_granted = self.grants.iter().any(|grant| grant.has_right(right, scope, key));
         if is_granted { Ok(()) } else { Err(right) }

@@ -201,9 +201,14 @@ impl<E: NodeEnv> Control<E> {
                     state.env.send(core, message);
                 }
             }
-            ControlMessage::Report { reply_to, kind } => {
+            ControlMessage::Report { reply_to, kind, viewer } => {
                 let State { collector, env, health, settings, .. } = &mut *self.state.borrow_mut();
-                collector.on_request(env, health, settings, ReportRequest { reply_to, kind });
+                collector.on_request(
+                    env,
+                    health,
+                    settings,
+                    ReportRequest { reply_to, kind, viewer },
+                );
             }
             ControlMessage::CoreReport(report) => {
                 self.state.borrow_mut().collector.on_core_report(*report);

@@ -9,17 +9,18 @@ use coronet_ring::CoreId;
 
 use crate::config::Config;
 use crate::node::monitor::{
-    ClusterReport, CoreReport, Health, History, NodeUsage, concerns, metrics, status,
+    ClusterReport, CoreReport, Health, History, NodeUsage, Viewer, concerns, metrics, status,
 };
 use crate::node::{CoreMessage, NodeEnv, ReplyAddress};
 
 const COLLECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_WAITING_CLIENTS: usize = 64;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(crate) struct ReportRequest {
     pub reply_to: ReplyAddress,
     pub kind: ReportKind,
+    pub viewer: Viewer,
 }
 
 /// Requests that arrive during a collection share its result.
@@ -89,40 +90,40 @@ impl Collector {
         let mut cores = std::mem::take(&mut self.reports);
         cores.sort_by_key(|report| report.core);
         let usage = NodeUsage::sum(&cores, cluster);
-        let status = status::summarize_reports(&cores, cluster, health, &usage);
         let concerns = concerns::list_concerns(&cores, cluster, health, env.certificate_expiry());
-        let mut metrics = None;
-        let mut document = None;
-        for ReportRequest { reply_to, kind } in self.waiting.drain(..) {
-            if kind == ReportKind::Metrics {
-                let render = || {
-                    let expiry = env.certificate_expiry();
-                    metrics::render_metrics(&cores, cluster, health, &status, expiry)
-                        + &usage.render_metrics()
-                };
-                send_text(env, &reply_to, metrics.get_or_insert_with(render));
-            } else {
-                let encode = || {
-                    let rebuilding = cores.iter().flat_map(|core| &core.store.rebuilding);
-                    let histories = cores.iter().map(|core| &core.history);
-                    StatusDocument {
-                        status: &status,
-                        versions: &cluster.versions,
-                        clocks: &cluster.clocks,
-                        concerns: &concerns,
-                        voters: &cluster.voters,
-                        storage: &usage.list_storage(),
-                        users: status::sum_users(cores.iter().map(|it| &it.users)).as_ref(),
-                        rebuilding: &rebuilding.copied().collect::<Vec<_>>(),
-                        history: &History::sum_cores(histories, cluster.now),
-                        machine: env
-                            .machine()
-                            .map(|it| MachineStatus { free_bytes: cluster.free_bytes, ..it }),
-                    }
-                    .encode()
-                };
-                send_text(env, &reply_to, document.get_or_insert_with(encode));
+        let mut texts: Vec<(ReportKind, Viewer, String)> = Vec::new();
+        for ReportRequest { reply_to, kind, viewer } in self.waiting.drain(..) {
+            if let Some((.., text)) = texts.iter().find(|it| it.0 == kind && it.1.is_same(&viewer))
+            {
+                send_text(env, &reply_to, text);
+                continue;
             }
+            let status = status::summarize_reports(&cores, cluster, health, &usage, &viewer);
+            let text = if kind == ReportKind::Metrics {
+                let expiry = env.certificate_expiry();
+                metrics::render_metrics(&cores, cluster, health, &status, expiry)
+                    + &usage.render_metrics()
+            } else {
+                let rebuilding = cores.iter().flat_map(|core| &core.store.rebuilding);
+                let histories = cores.iter().map(|core| &core.history);
+                StatusDocument {
+                    status: &status,
+                    versions: &cluster.versions,
+                    clocks: &cluster.clocks,
+                    concerns: &concerns,
+                    voters: &cluster.voters,
+                    storage: &usage.list_storage(),
+                    users: status::sum_users(cores.iter().map(|it| &it.users)).as_ref(),
+                    rebuilding: &rebuilding.copied().collect::<Vec<_>>(),
+                    history: &History::sum_cores(histories, cluster.now),
+                    machine: env
+                        .machine()
+                        .map(|it| MachineStatus { free_bytes: cluster.free_bytes, ..it }),
+                }
+                .encode()
+            };
+            send_text(env, &reply_to, &text);
+            texts.push((kind, viewer, text));
         }
     }
 }

@@ -17,7 +17,7 @@ use super::{
     ReplyAddress, ReplyTo,
 };
 use crate::node::counters::{ClientStats, CoordinationCounters, CoreStats};
-use crate::node::monitor::{CoreCondition, CoreReport};
+use crate::node::monitor::{CoreCondition, CoreReport, Viewer};
 
 /// The first five variants go to any control core, the others to the primary one.
 #[derive(Debug)]
@@ -85,6 +85,7 @@ pub enum ControlMessage {
     Report {
         reply_to: ReplyAddress,
         kind: ReportKind,
+        viewer: Viewer,
     },
     CoreReport(Box<CoreReport>),
     /// Precedes the `Pong` of a core whose shell measures CPU time.

@@ -1,12 +1,11 @@
 //! The most requested keys and the largest values of one core, in fixed memory.
 
-use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_lsm::histogram::Histogram;
-use coronet_net::text::{escape_bytes, escape_start};
+use coronet_net::text::KeyExcerpt;
 use coronet_ring::{KeyspaceId, key_hash};
 
 /// A key with more than 1/128 of the sample is guaranteed to be counted.
@@ -73,7 +72,7 @@ impl Sampler {
     }
 }
 
-/// A key as operators see it.
+/// What reports know of a key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeyName {
     /// Hash of key and keyspace.
@@ -81,6 +80,7 @@ pub(crate) struct KeyName {
     pub keyspace: KeyspaceId,
     start: [u8; MAX_NAME_BYTES],
     len: usize,
+    hash: u64,
 }
 
 impl KeyName {
@@ -88,23 +88,19 @@ impl KeyName {
         let mut start = [0; MAX_NAME_BYTES];
         let kept = key.len().min(MAX_NAME_BYTES);
         start[..kept].copy_from_slice(&key[..kept]);
-        let id = NonZeroU64::MIN | keyspace.bind_hash(key_hash(key));
-        KeyName { id, keyspace, start, len: key.len() }
+        let hash = key_hash(key);
+        let id = NonZeroU64::MIN | keyspace.bind_hash(hash);
+        KeyName { id, keyspace, start, len: key.len(), hash }
+    }
+
+    pub(super) fn excerpt(&self) -> KeyExcerpt<'_> {
+        let start = &self.start[..self.len.min(MAX_NAME_BYTES)];
+        KeyExcerpt { start, len: self.len, hash: self.hash }
     }
 
     /// Cheaper than a new name, but false for any key that is longer than its name.
     fn is_of(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
         self.keyspace == keyspace && self.start.get(..self.len) == Some(key)
-    }
-}
-
-/// Distinct keys get distinct texts, as metric labels require.
-impl fmt::Display for KeyName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.start.get(..self.len) {
-            Some(whole) => f.write_str(&escape_bytes(whole)),
-            None => write!(f, "{}{:016x}", escape_start(&self.start), self.id),
-        }
     }
 }
 
@@ -253,7 +249,7 @@ mod tests {
         assert_eq!(hot.0[0].keys.len(), MAX_COUNTED_KEYS);
         hot.start_window();
         let found = &hot.list_candidates()[0];
-        assert_eq!(found.name.to_string(), "hot!");
+        assert_eq!(found.name.excerpt().format_name(true), "hot!");
         assert!((50_000..75_000).contains(&found.requests), "{}", found.requests);
         hot.start_window();
         assert!(hot.list_candidates().is_empty());
@@ -273,7 +269,10 @@ mod tests {
             );
         }
         assert!(largest.0.iter().map(|value| value.bytes).eq((90..100).rev()));
-        assert_ne!(largest.0[0].name.to_string(), largest.0[1].name.to_string());
+        assert_ne!(
+            largest.0[0].name.excerpt().format_name(true),
+            largest.0[1].name.excerpt().format_name(true)
+        );
         largest.expire(Nanos(0).after(LARGE_VALUE_LIFETIME));
         assert!(largest.0.is_empty());
     }

@@ -1,5 +1,7 @@
 //! The metrics of a node. `tools/deploy` has a dashboard and alert rules that use these names.
 
+use std::collections::BTreeSet;
+
 use coronet_lsm::EngineStats;
 use coronet_net::report::{HEALTHY, NodeStatus};
 
@@ -142,12 +144,16 @@ fn write_hot_keys(out: &mut Exposition, status: &NodeStatus) {
     });
     // Without a floor, a load without hot keys would create 20 new series with every scrape.
     let keys = keys.filter(|(_, hot)| hot.per_second >= MIN_HOT_KEY_RATE);
+    // A key can be spelled like the masked name of another, and equal labels fail the whole scrape.
+    let mut seen = BTreeSet::new();
+    let keys = keys.filter(move |(labels, _)| seen.insert(*labels));
     out.start_gauge("hot_key_requests_per_second", "Rate of the most requested keys.");
     keys.clone().for_each(|(labels, hot)| out.add_sample(&labels, hot.per_second));
     out.start_gauge("hot_key_p99_seconds", "Latency of the most requested keys.");
     keys.for_each(|(labels, hot)| out.add_sample(&labels, to_seconds(hot.p99_micros)));
     out.start_gauge("large_value_bytes", "The largest values written in the last hour.");
-    for value in &status.largest_values {
+    let mut seen = BTreeSet::new();
+    for value in status.largest_values.iter().filter(|it| seen.insert((&it.keyspace, &it.key))) {
         out.add_sample(&[("keyspace", &value.keyspace), ("key", &value.key)], value.bytes);
     }
 }

@@ -11,7 +11,7 @@
 //! from each data core; after 2 s it replies without the cores that are stuck, because that is when
 //! operators need the others most.
 //!
-//! Invariants: memory is bounded whatever keys, keyspaces and quorums clients name. Observing draws
+//! Invariants: a key leaves only as the [`Viewer`] may see it, and masked in the log. Memory is bounded whatever keys, keyspaces and quorums clients name. Observing draws
 //! no randomness from the environment and sends no message unless a client requests a report, so it
 //! does not change a simulated history.
 
@@ -30,6 +30,7 @@ mod slow_log;
 mod stats;
 pub(super) mod status;
 mod usage;
+mod viewer;
 
 pub(super) use core_load::CpuSample;
 pub use health::CoreCondition;
@@ -42,3 +43,4 @@ pub(super) use report::{ClusterHealth, ClusterReport, HintBacklog, StoreReport, 
 pub(super) use requests::RequestStats;
 pub(super) use slow_log::SlowLog;
 pub(super) use usage::NodeUsage;
+pub use viewer::Viewer;

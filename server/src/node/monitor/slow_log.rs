@@ -53,7 +53,7 @@ impl SlowLog {
             "slow request: {} \"{}\"{keyspace} took {} ms, result {}; {} on this \
              core since the last such line; see coronet top, or repeat it with --explain",
             op.name(),
-            requests.tag.key,
+            requests.tag.key.excerpt().format_name(false),
             now.since(requests.arrived).as_millis(),
             requests.result.name(),
             format_count(std::mem::take(&mut self.unlogged), "slow request")

@@ -10,7 +10,7 @@ use coronet_net::report::{
 use super::hot_keys::{CountedKey, MAX_REPORTED_KEYS};
 use super::slow_log::{MAX_SLOW_REQUESTS, SlowEntry};
 use super::{
-    ClusterReport, CoreReport, Health, LargestValues, NodeUsage, RequestResult, UsersReport,
+    ClusterReport, CoreReport, Health, LargestValues, NodeUsage, RequestResult, UsersReport, Viewer,
 };
 use crate::node::counters::TimedOp;
 use crate::node::to_micros;
@@ -20,6 +20,7 @@ pub(crate) fn summarize_reports(
     cluster: &ClusterReport,
     health: &Health,
     usage: &NodeUsage<'_>,
+    viewer: &Viewer,
 ) -> NodeStatus {
     let equal_at = cluster.counter("replicas_equal_at");
     NodeStatus {
@@ -44,10 +45,10 @@ pub(crate) fn summarize_reports(
                 .sum(),
         },
         keyspaces: usage.list_keyspaces(),
-        most_read: combine_hot_keys(cores, cluster, |core| &core.most_read),
-        most_written: combine_hot_keys(cores, cluster, |core| &core.most_written),
-        largest_values: combine_largest_values(cores, cluster),
-        slow_requests: combine_slow_logs(cores, cluster),
+        most_read: combine_hot_keys(cores, cluster, viewer, |core| &core.most_read),
+        most_written: combine_hot_keys(cores, cluster, viewer, |core| &core.most_written),
+        largest_values: combine_largest_values(cores, cluster, viewer),
+        slow_requests: combine_slow_logs(cores, cluster, viewer),
     }
 }
 
@@ -96,6 +97,7 @@ fn sum_hints(cores: &[CoreReport]) -> Vec<HintStatus> {
 fn combine_hot_keys(
     cores: &[CoreReport],
     cluster: &ClusterReport,
+    viewer: &Viewer,
     keys_of: fn(&CoreReport) -> &Vec<CountedKey>,
 ) -> Vec<HotKey> {
     let mut combined = BTreeMap::new();
@@ -112,32 +114,41 @@ fn combine_hot_keys(
     combined.truncate(MAX_REPORTED_KEYS);
     let keys = combined.into_iter().map(|(per_second, name, latency)| HotKey {
         keyspace: cluster.keyspace_name(name.keyspace),
-        key: name.to_string(),
+        key: viewer.name_key(&cluster.keyspace_name(name.keyspace), name.excerpt()),
         per_second,
         p99_micros: latency.quantile(990),
     });
     keys.collect()
 }
 
-fn combine_largest_values(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<LargeValue> {
+fn combine_largest_values(
+    cores: &[CoreReport],
+    cluster: &ClusterReport,
+    viewer: &Viewer,
+) -> Vec<LargeValue> {
     let mut combined = LargestValues::default();
     cores.iter().flat_map(|core| &core.largest.0).for_each(|value| combined.insert(*value));
     let values = combined.0.iter().map(|value| LargeValue {
         keyspace: cluster.keyspace_name(value.name.keyspace),
-        key: value.name.to_string(),
+        key: viewer.name_key(&cluster.keyspace_name(value.name.keyspace), value.name.excerpt()),
         bytes: value.bytes as u64,
     });
     values.collect()
 }
 
-fn combine_slow_logs(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<SlowRequest> {
+fn combine_slow_logs(
+    cores: &[CoreReport],
+    cluster: &ClusterReport,
+    viewer: &Viewer,
+) -> Vec<SlowRequest> {
     let mut entries: Vec<_> = cores.iter().flat_map(|core| &core.slow_log.entries).collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.replied_at));
     let describe = |SlowEntry { op, requests, replied_at }: &SlowEntry| SlowRequest {
         age_seconds: cluster.now.since(*replied_at).as_secs(),
         op: op.name().to_owned(),
         keyspace: cluster.keyspace_name(requests.tag.keyspace),
-        key: requests.tag.key.to_string(),
+        key: viewer
+            .name_key(&cluster.keyspace_name(requests.tag.keyspace), requests.tag.key.excerpt()),
         result: requests.result.name().to_owned(),
         micros: to_micros(*replied_at).saturating_sub(to_micros(requests.arrived)),
         requests: requests.count.into(),

@@ -5,6 +5,8 @@ use coronet_net::codec::{Request, SelectiveGet};
 use coronet_net::{FrameSource, Limits, ParseOutcome, RequestFlags, RequestFrame, RequestHeader};
 use coronet_ring::Token;
 
+use crate::node::monitor::Viewer;
+
 /// Bounds the time for which copying one reply delays the other requests of the core.
 pub(super) const MAX_CHECKPOINT_READ_BYTES: usize = 256 << 10;
 
@@ -17,6 +19,8 @@ pub(super) struct DecodedRequest<'a> {
     pub frame: &'a [u8],
     /// When execution started.
     pub now: Nanos,
+    /// Set for a REPORT on the core of its connection.
+    pub viewer: Option<&'a Viewer>,
 }
 
 impl<'a> DecodedRequest<'a> {

@@ -1,4 +1,4 @@
-//! `coronet debug bundle`: one archive with what a maintainer needs for a bug report.
+//! `coronet debug`: `find_key`, and `bundle`, one archive with what a maintainer needs for a bug report.
 //!
 //! `nodes` fetches the reports of every member of the cluster, `host` reads facts and the log of
 //! the machine on which the command runs. A bundle is needed when something is broken, so a part
@@ -8,6 +8,7 @@
 //! never reads the data directory, the settings file or the environment, and nodes hide their
 //! secrets themselves. Addresses and the names of keyspaces and users remain.
 
+mod find_key;
 mod host;
 mod nodes;
 
@@ -21,6 +22,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anstream::eprint;
 use clap::{Args, Subcommand};
 
+use super::client::connect;
 use super::print;
 use crate::common::exit::{CliError, Exit};
 
@@ -31,6 +33,9 @@ pub enum DebugCommand {
     /// Write the settings, status and counters of all nodes, and this machine's details and log,
     /// to a tar archive. It has no keys, values or secrets.
     Bundle(BundleArgs),
+    /// Print the keyspace and the key that a log or a report names by its hash. Searches all
+    /// keyspaces that you may list.
+    FindKey(find_key::FindKeyArgs),
 }
 
 #[derive(Debug, Args)]
@@ -82,7 +87,13 @@ impl Bundle {
 }
 
 pub async fn run(addr: &str, command: &DebugCommand) -> Result<Exit, CliError> {
-    let DebugCommand::Bundle(args) = command;
+    match command {
+        DebugCommand::Bundle(args) => write_bundle(addr, args).await,
+        DebugCommand::FindKey(args) => find_key::find_key(&connect(addr).await?, args).await,
+    }
+}
+
+async fn write_bundle(addr: &str, args: &BundleArgs) -> Result<Exit, CliError> {
     let mut bundle = Bundle::default();
     nodes::collect_cluster(&mut bundle, addr).await;
     host::collect_host(&mut bundle, args.log.as_deref());

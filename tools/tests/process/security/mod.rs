@@ -4,6 +4,7 @@ mod certificates;
 mod control_cores;
 mod floods;
 mod front_ends;
+mod keys;
 mod passwords;
 mod peers;
 mod regions;

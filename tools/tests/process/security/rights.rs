@@ -58,7 +58,8 @@ fn user_reaches_only_what_is_granted() {
     site.expect_success(&format!("compact carts {ADMIN}"));
     wait_for_log(&node, "user=\"admin\" detail=\"ADMIN Compact { keyspace: \\\"carts");
     wait_for_log(&node, "user=\"admin\" detail=\"KEYSPACE Create carts");
-    wait_for_log(&node, "user=\"shop\" detail=\"PUT a in");
+    let key = coronet_net::text::KeyExcerpt::of(b"a").format_name(false);
+    wait_for_log(&node, &format!("user=\"shop\" detail=\"PUT {key} in"));
     assert!(!node.read_log().contains("secret"));
 
     // Library and benchmark must handle values that span TLS records: 3 MiB and 100 KiB.

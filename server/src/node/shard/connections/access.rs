@@ -17,7 +17,7 @@ use crate::node::access::{
     ClientOrigin, PasswordVerdict, Principal, RefusalLog, Scope, User, UserDirectory,
     describe_request, format_audit_line, is_audited,
 };
-use crate::node::monitor::UsersReport;
+use crate::node::monitor::{UsersReport, Viewer};
 use crate::node::shard::error::RequestError;
 use crate::node::shard::store::Keyspaces;
 use crate::node::{ConnId, NodeEnv, PendingReply};
@@ -44,6 +44,10 @@ impl ClientSession {
 
     pub(super) fn user(&self) -> Option<&User> {
         self.user.as_deref()
+    }
+
+    pub(super) fn to_viewer(&self) -> Viewer {
+        self.user.clone().map_or(Viewer::Anonymous, Viewer::User)
     }
 
     pub(super) fn password_hash(&self) -> Option<&str> {

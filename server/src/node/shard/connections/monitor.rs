@@ -14,7 +14,7 @@ use super::connection::Connection;
 use crate::node::counters::{OpLatencies, TimedOp, add};
 use crate::node::monitor::{
     CoreReport, CountedKey, History, HotKeys, LargestValues, ReplyGroup, RequestResult,
-    RequestStats, Sampler, SlowLog, StoreReport, find_window,
+    RequestStats, Sampler, SlowLog, StoreReport, Viewer, find_window,
 };
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::{ControlMessage, CoreStats, NodeEnv, ReplyAddress};
@@ -203,6 +203,14 @@ impl<E: NodeEnv> Connections<E> {
         }
         if replies.flags.contains(ReplyFlags::HEDGED) {
             add(&self.context.counters().hedged_reads, requests);
+        }
+    }
+
+    #[cold]
+    pub fn find_viewer(&self, conn: &Connection) -> Viewer {
+        match self.access.get() {
+            Some(_) => conn.session.as_ref().map_or(Viewer::Anonymous, |it| it.to_viewer()),
+            None => Viewer::Anyone,
         }
     }
 

@@ -261,7 +261,10 @@ impl<E: NodeEnv> Intake<E> {
                     return reply.write_error(&error, &mut conn.output);
                 }
                 let token = frame.token;
-                let request = DecodedRequest { header, token, body, frame: received.bytes, now };
+                let viewer =
+                    matches!(body, Request::Report(_)).then(|| self.connections.find_viewer(conn));
+                let (frame, viewer) = (received.bytes, viewer.as_ref());
+                let request = DecodedRequest { header, token, body, frame, now, viewer };
                 (reply.to.route, reply.to.tag) = self.connections.observe_request(conn, &request);
                 let start = conn.output.len();
                 conn.holdup.deadline_us = 0;

@@ -139,8 +139,9 @@ impl<E: NodeEnv> Requests<E> {
                 Ok(ReplyState::Pending)
             }
             Request::Report(kind) => {
-                self.context
-                    .send_to_control(ControlMessage::Report { reply_to: reply.to, kind: *kind });
+                let viewer = request.viewer.cloned().unwrap_or_default();
+                let report = ControlMessage::Report { reply_to: reply.to, kind: *kind, viewer };
+                self.context.send_to_control(report);
                 Ok(ReplyState::Pending)
             }
             Request::Admin(admin) => {
@@ -217,7 +218,8 @@ impl<E: NodeEnv> Requests<E> {
                 let header = &frame.header;
                 let token = frame.token;
                 let now = self.context.env().now();
-                let request = DecodedRequest { header, token, body, frame: bytes, now };
+                let request =
+                    DecodedRequest { header, token, body, frame: bytes, now, viewer: None };
                 self.execute_request(&request, &mut reply, &mut output)
             }
             Err(error) => {

@@ -127,6 +127,7 @@ impl<E: NodeEnv> Router<E> {
             body: Request::decode(&frame, limits).map_err(|_| malformed())?,
             frame: bytes,
             now: self.context.env().now(),
+            viewer: None,
         };
         self.check_serving(request, reply)?;
         let keyspace =

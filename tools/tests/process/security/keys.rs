@@ -1,0 +1,81 @@
+//! Keys in reports and logs.
+
+use coronet_net::text::KeyExcerpt;
+
+use super::{ADMIN, SHOP, Site, wait_for_log};
+use crate::cluster::wait_until;
+use crate::support::find_free_addresses;
+
+/// The slow log remembers only the start and the hash of the last two.
+const KEYS: [&str; 4] = [
+    "shop/s3cr3t",
+    "sess:0123s3cr3t",
+    "sess:0123s3cr3t-with-more-than-32-bytes-1",
+    "sess:0123s3cr3t-with-more-than-32-bytes-2",
+];
+
+fn mask(key: &str) -> String {
+    KeyExcerpt::of(key.as_bytes()).format_name(false)
+}
+
+#[test]
+fn reports_and_logs_have_a_key_only_for_who_may_list_it() {
+    let site = Site::create();
+    site.expect_success("certs create . --client viewer --client clerk");
+    site.expect_success("user add viewer --certificate --grant monitor");
+    site.expect_success("user add clerk --certificate --grant monitor --grant list:default/shop/");
+    let [http] = find_free_addresses();
+    let settings = [("CORONET_LISTEN_HTTP", &*http), ("CORONET_MONITOR_SLOW_REQUEST", "1us")];
+    let node = site.start_node(&site.addr, &settings);
+    let fetch = |user: &str, path: &str| {
+        let request = format!("GET {path} HTTP/1.0\r\n\r\n");
+        site.exchange_bytes(&http, Some(&format!("user-{user}.crt")), request)
+    };
+    for key in KEYS {
+        site.expect_success(&format!("put {key} value {ADMIN}"));
+    }
+    for path in ["/status", "/metrics"] {
+        let [viewer, clerk, admin] = ["viewer", "clerk", "admin"].map(|user| fetch(user, path));
+        assert!(!viewer.contains("s3cr3t") && !clerk.contains("0123s"), "{viewer}{clerk}");
+        assert!(KEYS.iter().all(|key| viewer.contains(&mask(key))), "{viewer}");
+        assert!(clerk.contains(KEYS[0]) && clerk.contains(&mask(KEYS[1])), "{clerk}");
+        assert!(KEYS.iter().all(|key| admin.contains(key)), "{admin}");
+    }
+    let top = site.expect_success("top --rows 9 --ca ca.crt --cert user-viewer.crt");
+    assert!(top.contains(&format!("put {}", mask(KEYS[3]))) && !top.contains("s3cr3t"), "{top}");
+
+    site.expect_failure(&format!("get {} {SHOP}", KEYS[1]), 7, "lacks the right");
+    wait_for_log(&node, &format!("GET {} in keyspace default", mask(KEYS[1])));
+    wait_until("the log has the slow request", || {
+        site.expect_success(&format!("put {} value {ADMIN}", KEYS[2]));
+        node.read_log().contains(&format!("slow request: put \"{}\"", mask(KEYS[2])))
+    });
+    assert!(!node.read_log().contains("s3cr3t"), "{}", node.read_log());
+
+    let find = |key, login| format!("debug find-key {} {login}", mask(key));
+    assert_eq!(site.expect_success(&find(KEYS[2], ADMIN)), format!("default {}\n", KEYS[2]));
+    site.expect_failure(&find("absent", ADMIN), 3, "no key has this hash");
+    site.expect_failure(&find(KEYS[1], SHOP), 7, "may not list");
+    let found = site.expect_success(&(find(KEYS[0], SHOP) + " --prefix shop/"));
+    assert_eq!(found, format!("default {}\n", KEYS[0]));
+}
+
+#[test]
+fn key_that_is_spelled_like_a_masked_one_repeats_no_label() {
+    let site = Site::create();
+    let secret = "ab/secret-of-another-user";
+    let twin = mask(secret);
+    site.expect_success("certs create . --client clerk");
+    site.expect_success(&format!(
+        "user add clerk --certificate --grant monitor --grant list:default/{twin}"
+    ));
+    let [http] = find_free_addresses();
+    let _node = site.start_node(&site.addr, &[("CORONET_LISTEN_HTTP", &http)]);
+    for key in [secret, &twin] {
+        site.expect_success(&format!("put {key} value {ADMIN}"));
+    }
+    let metrics =
+        site.exchange_bytes(&http, Some("user-clerk.crt"), "GET /metrics HTTP/1.0\r\n\r\n");
+    let series = format!("coronet_large_value_bytes{{keyspace=\"default\",key=\"{twin}\"}}");
+    assert_eq!(metrics.matches(&series).count(), 1, "{metrics}");
+}
