@@ -40,6 +40,9 @@ struct Node {
     writes_are_ordered: bool,
     /// The tokens of the conditional writes. If it is set, they fail with `Changed`.
     refused_tokens: Option<Vec<Token>>,
+    /// Most requests that it takes before it replies.
+    max_served: usize,
+    reads: usize,
 }
 
 impl Node {
@@ -60,6 +63,8 @@ impl Node {
             puts,
             writes_are_ordered: false,
             refused_tokens: None,
+            max_served: usize::MAX,
+            reads: 0,
         }
     }
 
@@ -82,13 +87,16 @@ impl Node {
         while !frames.is_empty() {
             let mut replies = Vec::new();
             let mut rest = frames.as_slice();
-            while let Ok(ParseOutcome::Frame { frame, consumed }) =
-                RequestFrame::parse_from(FrameSource::ThisProcess, rest, LIMITS.max_frame)
+            let mut served = 0;
+            while served < self.max_served
+                && let Ok(ParseOutcome::Frame { frame, consumed }) =
+                    RequestFrame::parse_from(FrameSource::ThisProcess, rest, LIMITS.max_frame)
             {
                 self.serve_request(&frame, &mut replies);
-                rest = &rest[consumed..];
+                (rest, served) = (&rest[consumed..], served + 1);
             }
-            assert!(rest.is_empty());
+            assert!(rest.is_empty() || served == self.max_served);
+            self.front_end.return_frames(rest.to_vec(), 0);
             self.front_end.read_replies(&mut replies, NOW * 1000);
             frames = self.translate_input(b"");
         }
@@ -105,6 +113,7 @@ impl Node {
     fn serve_request(&mut self, frame: &RequestFrame<'_>, replies: &mut Vec<u8>) {
         let header = &frame.header;
         let request = Request::decode(frame, &LIMITS).unwrap();
+        self.reads += usize::from(header.op == Op::Get);
         let is_conditional = header.flags.contains(RequestFlags::IF_UNCHANGED);
         let is_linearizable = header.flags.contains(RequestFlags::LINEARIZABLE);
         if header.op == Op::Put && !is_linearizable {
@@ -313,7 +322,9 @@ fn confirmations_of_a_pipelined_transaction_leave_with_its_result_but_no_other_r
         assert_eq!(output, early.as_bytes(), "{input}");
     }
     let replies = Node::new().send_bytes(format!("{whole}PING\r\n"));
-    assert!(replies.starts_with("+OK\r\n+QUEUED\r\n-ERR") && replies.ends_with("+PONG\r\n"));
+    assert!(
+        replies.starts_with("+OK\r\n+QUEUED\r\n-UNSUPPORTED") && replies.ends_with("+PONG\r\n")
+    );
 }
 
 #[test]
@@ -371,6 +382,50 @@ fn unsupported_commands_are_refused_with_the_reason() {
     assert!(node.front_end.is_closed(), "the rest of a value that is too large is not read");
 }
 
+/// phpredis returns `false` for `ERR`, and other libraries repeat a command after the other words.
+#[test]
+fn first_word_of_a_failure_is_not_err_and_tells_a_doubt() {
+    for code in ErrorCode::all().filter(|code| *code != ErrorCode::WrongType) {
+        let reply = Node { failures: vec![code], ..Node::new() }.run_command("SET a 1");
+        assert!(reply.starts_with('-') && !reply.starts_with("-ERR"), "{reply}");
+        assert_eq!(reply.starts_with("-INDOUBT "), code.possibly_applied(), "{reply}");
+        let invites_retry = reply.starts_with("-BUSY ") || reply.starts_with("-NOREPLICAS ");
+        assert_eq!(invites_retry, code.is_retryable(), "{reply}");
+    }
+    let many_keys = format!("MGET{}", " k".repeat(20_000));
+    let long = ["SET @ 1", "SET k #", "KEYS %", "SET  1", "SET k 1 IFEQ #"].map(|it| {
+        it.replace('@', &"k".repeat(65))
+            .replace('#', &"v".repeat(4097))
+            .replace('%', &"*".repeat(2000))
+    });
+    let lacking =
+        ["SPOP k", "WATCH a b", "CLIENT LIST", "CONFIG SET a b", "SCRIPT DEBUG NO", &many_keys];
+    for command in long.iter().map(String::as_str).chain(lacking) {
+        let reply = Node::new().run_command(command);
+        assert!(reply.starts_with("-UNSUPPORTED "), "{command:.20}: {reply}");
+    }
+}
+
+#[test]
+fn command_stops_reading_once_it_has_failed() {
+    let mut node = Node::new();
+    node.stored.insert(b"k".to_vec(), (vec![b'v'; 1_000_000], Expiry::NEVER));
+    node.max_served = 8;
+    let keys = " k".repeat(1000);
+    let gets = "CORONET.GET k\r\nGET other\r\n".repeat(1000);
+    for (input, error, reads) in [
+        (encode_command(&format!("MGET{keys}")), "values exceed", 72),
+        (encode_command(&format!("SUNION{keys} other")), "WRONGTYPE", 8),
+        (format!("MULTI\r\n{gets}SET last 1\r\nEXEC\r\n"), "replies exceed", 135),
+    ] {
+        node.reads = 0;
+        let replies = node.send_bytes(input + "GET absent\r\n");
+        assert!(replies.contains(error) && replies.ends_with("$-1\r\n"), "{error}");
+        assert_eq!(node.reads, reads + 1, "{error}");
+    }
+    assert!(node.stored.contains_key(&b"last"[..]));
+}
+
 #[test]
 fn resp3_has_maps_and_null() {
     let mut node = Node::new();
@@ -388,7 +443,7 @@ fn ordered_command_whose_token_is_refused_is_sent_once_more_with_another() {
     for command in ["GETEX k EX 9", "SET k v NX", "DEL k", "MULTI,INCR k,EXPIRE k 9,EXEC"] {
         let mut node = Node { refused_tokens: Some(Vec::new()), ..Node::new() };
         let replies = String::from_iter(command.split(',').map(|it| node.run_command(it)));
-        assert!(replies.contains("-ERR changed"), "{command}: {replies}");
+        assert!(replies.contains("-FAILED ERR changed"), "{command}: {replies}");
         let tokens = node.refused_tokens.unwrap();
         assert!(tokens.len() == 2 && tokens[0] != tokens[1], "{command}: {tokens:?}");
     }
@@ -503,12 +558,14 @@ fn later_write_waits_for_an_update_of_its_key() {
 
 #[test]
 fn command_on_several_keys_is_not_applied_only_if_all_are_refused() {
-    use ErrorCode::{Busy, InDoubt};
+    use ErrorCode::{Busy, InDoubt, NotEnoughReplicas, TooManyInFlight};
     for command in ["MSET a 2 b 2", "DEL a b", "FLUSHDB"] {
         for (failures, expected) in [
-            (vec![Busy, Busy], "-ERR busy, not applied"),
-            (vec![Busy], "-ERR busy, possibly applied to some keys"),
-            (vec![InDoubt, Busy], "-ERR busy, possibly applied to some keys"),
+            (vec![Busy, Busy], "-BUSY ERR busy, not applied"),
+            (vec![Busy], "-INDOUBT ERR busy, possibly applied to some keys"),
+            (vec![NotEnoughReplicas], "-INDOUBT ERR not enough replicas, possibly applied"),
+            (vec![TooManyInFlight], "-INDOUBT ERR possibly applied to some keys"),
+            (vec![InDoubt, Busy], "-INDOUBT ERR busy, possibly applied to some keys"),
         ] {
             let mut node = Node::new();
             node.run_command("MSET a 1 b 1");
@@ -523,7 +580,7 @@ fn command_on_several_keys_is_not_applied_only_if_all_are_refused() {
 fn set_that_keeps_the_expiry_is_not_repeated_after_a_doubt() {
     let mut node = Node::new();
     node.failures = vec![ErrorCode::InDoubt];
-    assert!(node.run_command("SET a 2 KEEPTTL").starts_with("-ERR in doubt"));
+    assert!(node.run_command("SET a 2 KEEPTTL").starts_with("-INDOUBT ERR in doubt"));
     assert_eq!(node.puts.len(), 1);
 }
 
@@ -536,7 +593,7 @@ fn touch_in_doubt_is_repeated_once_and_never_reported_as_failed() {
         node.run_command("SET a 1 EX 100");
         for second in [ErrorCode::InDoubt, ErrorCode::NotEnoughReplicas, ErrorCode::Busy] {
             node.failures = vec![second, ErrorCode::InDoubt];
-            assert!(node.run_command(command).starts_with("-ERR in doubt"), "{command}");
+            assert!(node.run_command(command).starts_with("-INDOUBT ERR in doubt"), "{command}");
             assert_eq!(node.failures, []);
         }
         node.failures = vec![ErrorCode::InDoubt];
@@ -555,8 +612,10 @@ fn touch_in_doubt_succeeds_only_on_the_same_write() {
         assert_eq!(node.puts.len(), 2);
         reply
     };
-    assert!(persist_beside(|node| node.stored.clear()).starts_with("-ERR in doubt"));
-    assert!(persist_beside(|node| node.hlc = Hlc::from_micros(5)).starts_with("-ERR in doubt"));
+    assert!(persist_beside(|node| node.stored.clear()).starts_with("-INDOUBT ERR in doubt"));
+    assert!(
+        persist_beside(|node| node.hlc = Hlc::from_micros(5)).starts_with("-INDOUBT ERR in doubt")
+    );
     let reply = persist_beside(|node| node.stored.values_mut().for_each(|it| it.1 = Expiry::NEVER));
     assert_eq!(reply, ":1\r\n");
 }

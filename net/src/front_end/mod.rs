@@ -24,6 +24,7 @@ use crate::codec::{Credentials, ErrorReply, Hello, Request};
 use crate::frame::{Quorum, ReplyFrame, RequestHeader};
 use crate::limits::Limits;
 use http::HttpConnection;
+pub use resp::errors::describe_error;
 use resp::{NodeState, RespConnection};
 pub use resp::{find_database, is_database, script, view};
 use view::{CommandCounts, FindView};

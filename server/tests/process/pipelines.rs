@@ -126,7 +126,7 @@ fn assert_large_reads_are_bounded(node: &Node, keys: usize) {
     streams.iter_mut().for_each(|stream| stream.write_all(reads.as_bytes()).unwrap());
     let replies: String = streams.into_iter().map(read_replies).collect();
     let served = replies.matches(":1000000\r\n").count();
-    assert!(served > 0 && served + replies.matches("-ERR busy").count() == 1000, "{replies}");
+    assert!(served > 0 && served + replies.matches("-BUSY ERR busy").count() == 1000, "{replies}");
     let growth = read_peak_memory_mib(node) - before;
     assert!(growth < 400, "{growth} MiB for {served} values");
 }

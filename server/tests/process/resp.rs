@@ -171,6 +171,69 @@ fn transaction_on_several_keys_runs_in_order_past_errors() {
 }
 
 #[test]
+fn empty_key_is_absent_and_cannot_be_written() {
+    let node = RespNode::start();
+    let misses = [
+        ("GET ''", "$-1"),
+        ("EXISTS '' ''", ":0"),
+        ("DEL ''", ":0"),
+        ("MGET ''", "*1 $-1"),
+        ("TTL ''", ":-2"),
+        ("EXPIRE '' 9", ":0"),
+        ("GETDEL ''", "$-1"),
+        ("HGETALL ''", "*0"),
+        ("SREM '' a", ":0"),
+    ];
+    let mixed = [
+        ("SET a 1", "+OK"),
+        ("SADD s x", ":1"),
+        ("MGET '' a ''", "*3 $-1 $1 1 $-1"),
+        ("EXISTS a ''", ":1"),
+        ("SUNION '' s", "*1 $1 x"),
+        ("SINTER s ''", "*0"),
+        ("SDIFF '' s", "*0"),
+        ("DEL '' a s", ":2"),
+    ];
+    for script in [&misses[..], &mixed] {
+        check_pipeline(&node, script);
+        check_transaction(&node, script);
+    }
+    check_pipeline(&node, &[("RENAME '' a", "-ERR no such key")]);
+    for write in ["SET '' 1", "MSET a 1 '' 1", "INCR ''", "SETNX '' 1", "RENAME a ''"] {
+        assert!(node.exchange_text(&format!("{write}\n")).starts_with("-UNSUPPORTED"), "{write}");
+    }
+    check_pipeline(&node, &[("DBSIZE", ":0")]);
+}
+
+#[test]
+fn scan_returns_only_keys_of_the_requested_type() {
+    let node = RespNode::start();
+    let writes = (0..100).map(|it| format!("SET text{it} 1\nINCR text-{it}\nSADD set{it} 1\n"));
+    node.exchange_text(&(String::from_iter(writes) + "HSET hash f 1\n"));
+    for (kind, counts) in
+        [("string", [200, 0, 0]), ("SET", [0, 100, 0]), ("hash", [0, 0, 1]), ("list", [0, 0, 0])]
+    {
+        let reply = node.exchange_text(&format!("SCAN 0 COUNT 1000 TYPE {kind}\n"));
+        assert!(reply.starts_with("*2 $1 0 "), "{reply}");
+        assert_eq!(["text", "set", "hash"].map(|it| reply.matches(it).count()), counts, "{kind}");
+    }
+    check_pipeline(&node, &[("SCAN 0 TYPE other", "-ERR unknown type name 'other'")]);
+}
+
+#[test]
+fn script_that_meets_a_limit_of_a_command_changes_nothing() {
+    let node = RespNode::start();
+    for rest in
+        ["redis.pcall('sadd', KEYS[1], ('a'):rep(2^20 + 1))", "redis.pcall('memory', 'stats')"]
+    {
+        let source = format!("redis.call('sadd', KEYS[1], 1) {rest}");
+        let replies = node.exchange_text(&format!("EVAL \"{source}\" 1 k\nEXISTS k\n"));
+        let refusal = "-UNSUPPORTED ERR the script has changed nothing";
+        assert!(replies.starts_with(refusal) && replies.ends_with(" :0 "), "{replies}");
+    }
+}
+
+#[test]
 fn databases_are_listed_and_flushed_separately() {
     check_pipeline(
         &RespNode::start(),

@@ -52,7 +52,7 @@ ON_KEYS = """
 """.split(",")
 OUTSIDE_TRANSACTIONS = """
     SSCAN key 0 MATCH pattern, HSCAN key 0 MATCH pattern NOVALUES?, SCAN 0 MATCH pattern COUNT 1000, KEYS pattern,
-    DBSIZE, EXEC, DISCARD, UNWATCH
+    SCAN 0 COUNT 1000 TYPE string, SCAN 0 COUNT 1000 TYPE hash, DBSIZE, EXEC, DISCARD, UNWATCH
 """.split(",")
 CREATIONS = ["SADD key member+", "HSET key field+", "SET key value", "INCRBY key amount"]
 # Sequences that chance rarely finds.

@@ -142,7 +142,7 @@ impl AtomicWrite {
             (Err(StepError::NotInteger), _) => encoder.write_error(INTEGER_ERROR),
             (Err(StepError::Overflow), _) => encoder.write_error(OVERFLOW_ERROR),
             (Err(StepError::TooLarge), _) => {
-                encoder.write_error(&format!("ERR {}", MutationError::TooLarge));
+                encoder.write_error(&format!("UNSUPPORTED ERR {}", MutationError::TooLarge));
             }
             (Err(_), _) => encoder.write_error(WRONG_TYPE_ERROR),
         }
@@ -250,7 +250,11 @@ impl BatchTask {
         is_resp3: bool,
     ) -> Option<Vec<Vec<u8>>> {
         let is_error = matches!(last.header.status, Status::Error(_));
-        let (mut draft, now) = self.find_start(last, now).ok().flatten().filter(|_| !is_error)?;
+        let (draft, now) = self.find_start(last, now).ok().flatten().filter(|_| !is_error)?;
+        Some(self.run_steps(draft, now, is_resp3))
+    }
+
+    pub(super) fn run_steps(&self, mut draft: Draft, now: u64, is_resp3: bool) -> Vec<Vec<u8>> {
         let mut bytes = 0;
         let results = self.steps.iter().map(|step| {
             let mut out = Vec::new();
@@ -263,7 +267,7 @@ impl BatchTask {
             bytes += out.len();
             out
         });
-        Some(results.collect())
+        results.collect()
     }
 
     /// The value before the steps, and their time. `None` if the watched key has changed.
@@ -285,7 +289,7 @@ impl BatchTask {
         result.ok().filter(|time| *time > 1).unwrap_or(self.now)
     }
 
-    fn write_results(&self, mut draft: Draft, now: u64, encoder: &mut Encoder<'_>) {
+    pub(super) fn write_results(&self, mut draft: Draft, now: u64, encoder: &mut Encoder<'_>) {
         if self.is_transaction {
             encoder.write_array(self.steps.len());
         }
@@ -340,7 +344,7 @@ impl AtomicStep {
 
 pub(super) fn write_overflow(encoder: &mut Encoder<'_>) {
     encoder.write_error(&format!(
-        "ERR the command has run, but the replies exceed {MAX_COLLECTED_BYTES} bytes: read less"
+        "FAILED ERR the transaction has run, but its replies exceed {MAX_COLLECTED_BYTES} bytes: read less"
     ));
 }
 

@@ -4,7 +4,6 @@
 
 use super::command::Arguments;
 use super::reply::Encoder;
-use super::table::describe_refusal;
 use super::view::{Endpoint, FindView, Topic};
 
 const SLOTS: usize = 16_384;
@@ -16,7 +15,8 @@ pub(super) fn write_reply(args: Arguments<'_>, find_view: FindView<'_>, encoder:
     let view = find_view(Topic::Nodes);
     let Some((me, nodes)) = view.as_ref().and_then(|it| Some((&it.me, it.serving.as_ref()?)))
     else {
-        return encoder.write_error(&describe_refusal("CLUSTER"));
+        // Libraries choose their mode by the words of Redis.
+        return encoder.write_error("ERR unknown command 'CLUSTER': resp.discovery is off");
     };
     let find_start = |index: usize| (index * SLOTS / nodes.len()) as i64;
     let to_share = |(index, node)| (node, [find_start(index), find_start(index + 1) - 1]);
@@ -32,7 +32,7 @@ pub(super) fn write_reply(args: Arguments<'_>, find_view: FindView<'_>, encoder:
         ("MYID" | "MYSHARDID", 2) => encoder.write_bulk(format_id(me).as_bytes()),
         ("REPLICAS" | "SLAVES", 3) => encoder.write_array(0),
         ("KEYSLOT", 3) => encoder.write_integer(compute_slot(args.get(2)) as i64),
-        _ => encoder.write_error("ERR this form of CLUSTER is not supported: use SLOTS, SHARDS, NODES, INFO, MYID or KEYSLOT"),
+        _ => encoder.write_error("UNSUPPORTED ERR this form of CLUSTER is not supported: use SLOTS, SHARDS, NODES, INFO, MYID or KEYSLOT"),
     }
 }
 

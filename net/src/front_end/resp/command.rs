@@ -20,6 +20,8 @@ const MAX_COMMAND_KEYS: usize = 16_384;
 const MAX_PATTERN_BYTES: usize = 1024;
 const DEFAULT_SCAN_COUNT: u32 = 10;
 const MAX_SCAN_COUNT: u32 = 10_000;
+/// Those of Redis; no key has one of the last three.
+const TYPE_NAMES: [&str; 6] = ["string", "set", "hash", "list", "zset", "stream"];
 /// The exact text of Redis, because clients may match on it.
 const SYNTAX_ERROR: &str = "ERR syntax error";
 pub(super) const INTEGER_ERROR: &str = "ERR value is not an integer or out of range";
@@ -145,6 +147,8 @@ pub(super) struct ScanOptions {
     pub(super) pattern: Vec<u8>,
     pub(super) count: u32,
     pub(super) has_values: bool,
+    /// As TYPE returns it.
+    pub(super) type_name: Option<&'static str>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -296,7 +300,9 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
             Ok(build_conditional(args, condition, action, reply))
         }
         "WATCH" if count == 2 => Ok(Command::Watch { key: args.get(1) }),
-        "WATCH" => Err("ERR transactions are atomic on one key only: watch one key".to_owned()),
+        "WATCH" => {
+            Err("UNSUPPORTED ERR transactions are atomic on one key only: watch one key".to_owned())
+        }
         "KEYS" => Ok(Command::Keys(decode_pattern(args.get(1))?)),
         "FLUSHDB" => match (count, args.read_keyword(1).as_str()) {
             (1, _) | (2, "SYNC" | "ASYNC") => Ok(Command::Flush),
@@ -375,7 +381,7 @@ fn check_key_count(count: usize) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "ERR the command has {count} keys, the limit is {MAX_COMMAND_KEYS}: use several commands"
+        "UNSUPPORTED ERR the command has {count} keys, the limit is {MAX_COMMAND_KEYS}: use several commands"
     ))
 }
 
@@ -517,7 +523,9 @@ fn decode_getex<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String
 
 fn decode_pattern(pattern: &[u8]) -> Result<Vec<u8>, String> {
     if pattern.len() > MAX_PATTERN_BYTES {
-        return Err(format!("ERR the pattern exceeds {MAX_PATTERN_BYTES} bytes: shorten it"));
+        return Err(format!(
+            "UNSUPPORTED ERR the pattern exceeds {MAX_PATTERN_BYTES} bytes: shorten it"
+        ));
     }
     Ok(pattern.to_vec())
 }
@@ -529,8 +537,13 @@ pub(super) fn decode_scan_options(
 ) -> Result<ScanOptions, String> {
     let cursor = std::str::from_utf8(args.get(start)).ok().and_then(|text| text.parse().ok());
     let cursor = cursor.ok_or_else(|| "ERR invalid cursor".to_owned())?;
-    let mut options =
-        ScanOptions { cursor, pattern: b"*".to_vec(), count: DEFAULT_SCAN_COUNT, has_values: true };
+    let mut options = ScanOptions {
+        cursor,
+        pattern: b"*".to_vec(),
+        count: DEFAULT_SCAN_COUNT,
+        has_values: true,
+        type_name: None,
+    };
     let mut indexes = start + 1..args.len();
     while let Some(option) = indexes.next().map(|at| args.read_keyword(at)) {
         if option == "NOVALUES" && args.is_command("HSCAN") {
@@ -544,8 +557,12 @@ pub(super) fn decode_scan_options(
                 let number = u32::try_from(args.decode_number(at)?).ok().filter(|count| *count > 0);
                 options.count = number.ok_or(SYNTAX_ERROR)?.min(MAX_SCAN_COUNT);
             }
-            "TYPE" if args.is_command("SCAN") && args.read_keyword(at) == "STRING" => {}
-            "TYPE" => return Err("ERR SCAN cannot filter by type: omit TYPE".to_owned()),
+            "TYPE" if args.is_command("SCAN") => {
+                let name = args.read_keyword(at).to_lowercase();
+                let known = TYPE_NAMES.into_iter().find(|known| *known == name);
+                options.type_name =
+                    Some(known.ok_or_else(|| format!("ERR unknown type name '{name}'"))?);
+            }
             _ => return Err(SYNTAX_ERROR.to_owned()),
         }
     }

@@ -220,7 +220,7 @@ impl HashQuery {
                     names.iter().map(|name| find_field(name)).collect::<Result<_, _>>()?;
                 if values.iter().flatten().map(|it| it.len()).sum::<usize>() > MAX_COLLECTED_BYTES {
                     return Err(format!(
-                        "ERR the values exceed {MAX_COLLECTED_BYTES} bytes: request fewer fields"
+                        "UNSUPPORTED ERR the values exceed {MAX_COLLECTED_BYTES} bytes: request fewer fields"
                     ));
                 }
                 encoder.write_array(values.len());

@@ -2,10 +2,10 @@
 
 use coronet_ring::consensus::Condition;
 
+use super::errors::{describe_invalid_reply, format_error};
 use super::key_writes::KeyWrites;
 use super::reply::Encoder;
 use super::requests::Requests;
-use super::task::format_error;
 use crate::codec::{ListBody, ListPage, Request};
 use crate::front_end::KeyOrder;
 use crate::limits::MAX_LIST_PAGE_ENTRIES;
@@ -75,7 +75,7 @@ impl FlushTask {
                 self.key_bytes = self.keys.iter().map(Vec::len).sum();
                 self.cursor = page.cursor().to_vec();
             }
-            Err(error) => self.error = Some(format!("ERR invalid reply: {error}; report this bug")),
+            Err(error) => self.error = Some(describe_invalid_reply(error)),
         }
     }
 

@@ -67,6 +67,15 @@ impl Command<'_> {
         )
     }
 
+    /// Whether the command has no effect besides its reply.
+    pub(super) fn is_read(&self) -> bool {
+        self.key_use() == KeyUse::Read
+            && !matches!(
+                self,
+                Command::Flush | Command::Select(_) | Command::Watch { .. } | Command::Session
+            )
+    }
+
     /// Whether sending the command twice leaves the same data as sending it once.
     pub(super) fn is_repeatable(&self) -> bool {
         match self {

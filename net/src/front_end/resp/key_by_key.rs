@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use coronet_ring::consensus::Batch;
+use coronet_ring::consensus::{Batch, Draft};
 
 use super::atomic::{AtomicStep, BatchTask, write_overflow};
 use super::command::{self, Arguments, Command, ManyKeys};
@@ -52,6 +52,8 @@ enum Reply {
 #[derive(Debug)]
 pub(super) struct KeyByKey {
     commands: Vec<QueuedCommand>,
+    /// For each command, whether it only reads.
+    is_read: Vec<bool>,
     waiting: VecDeque<Plan>,
     running: Option<Plan>,
     replies: Vec<Reply>,
@@ -69,9 +71,11 @@ impl KeyByKey {
         max_value_bytes: usize,
         now: u64,
     ) -> Result<Self, String> {
-        let (mut plans, mut group) = (Vec::new(), Vec::new());
+        let (mut plans, mut group, mut is_read) = (Vec::new(), Vec::new(), Vec::new());
         for (at, queued) in commands.iter().enumerate() {
-            match command::decode(queued.arguments(), now) {
+            let command = command::decode(queued.arguments(), now);
+            is_read.push(command.as_ref().is_ok_and(Command::is_read));
+            match command {
                 Ok(Command::Session) | Err(_) => group.push((at, Vec::new())),
                 Ok(command) => match split_by_key(command) {
                     Some(steps) => group.push((at, steps)),
@@ -86,6 +90,7 @@ impl KeyByKey {
         Ok(KeyByKey {
             replies: commands.iter().map(|_| Reply::Count(0)).collect(),
             commands,
+            is_read,
             waiting: plans.into(),
             running: None,
             reply_bytes: 0,
@@ -104,7 +109,12 @@ impl KeyByKey {
     }
 
     /// `None` once the reply is complete.
-    pub(super) fn start_part(&mut self, now: u64) -> Option<Part<'_>> {
+    pub(super) fn start_part(&mut self, now: u64, is_resp3: bool) -> Option<Part<'_>> {
+        while let Some(replies) = self.find_known_replies(now, is_resp3) {
+            self.running = self.waiting.pop_front();
+            self.has_failed_request = false;
+            self.finish_part(replies);
+        }
         let plan = self.running.insert(self.waiting.pop_front().filter(|_| self.error.is_none())?);
         self.has_failed_request = false;
         Some(match plan.key.as_deref().zip(plan.batch.take()) {
@@ -114,6 +124,20 @@ impl KeyByKey {
             }
             None => Part::Command(self.commands[plan.shares[0].0].arguments()),
         })
+    }
+
+    /// The replies to the next part, if it needs no request.
+    fn find_known_replies(&self, now: u64, is_resp3: bool) -> Option<Vec<Vec<u8>>> {
+        let plan = self.waiting.front()?;
+        if self.reply_bytes > MAX_COLLECTED_BYTES
+            && plan.shares.iter().all(|(at, _)| self.is_read[*at])
+        {
+            let mut error = Vec::new();
+            write_overflow(&mut Encoder { out: &mut error, is_resp3 });
+            return Some(vec![error; plan.shares.len()]);
+        }
+        let batch = plan.batch.as_ref().filter(|_| plan.key.as_ref().is_some_and(Vec::is_empty))?;
+        Some(batch.run_steps(Draft::default(), now, is_resp3))
     }
 
     /// Redis has some errors, too. As there, they are results and stop nothing.

@@ -1,5 +1,6 @@
 //! A command that writes several keys has the error of one of them, which must not speak for all.
 
+use super::errors::describe_partial_write;
 use super::reply::Encoder;
 use crate::{Op, ReplyFrame, Status};
 
@@ -19,11 +20,7 @@ impl KeyWrites {
 
     pub(super) fn write_error(&self, error: &str, encoder: &mut Encoder<'_>) {
         match self.can_have_applied {
-            true => encoder.write_error(&error.replacen(
-                "not applied",
-                "possibly applied to some keys",
-                1,
-            )),
+            true => encoder.write_error(&describe_partial_write(error)),
             false => encoder.write_error(error),
         }
     }

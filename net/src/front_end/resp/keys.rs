@@ -1,9 +1,9 @@
 //! KEYS, which collects its whole reply and so has limits.
 
+use super::errors::{describe_invalid_reply, format_error};
 use super::glob;
 use super::reply::Encoder;
 use super::requests::Requests;
-use super::task::format_error;
 use crate::codec::{ListBody, ListPage, Request};
 use crate::limits::MAX_LIST_PAGE_ENTRIES;
 use crate::{ReplyFrame, Status};
@@ -55,14 +55,13 @@ impl KeysTask {
 
     /// Returns the cursor of the next page, which is empty after the last one.
     fn add_page<'a>(&mut self, body: &'a [u8]) -> Result<&'a [u8], String> {
-        let page = ListPage::decode(body)
-            .map_err(|error| format!("ERR invalid reply: {error}; report this bug"))?;
+        let page = ListPage::decode(body).map_err(describe_invalid_reply)?;
         for entry in page.entries() {
             self.listed_keys += 1;
             self.listed_bytes += entry.key.len();
             if self.listed_keys > MAX_LISTED_KEYS || self.listed_bytes > MAX_LISTED_BYTES {
                 return Err(format!(
-                    "ERR not executed, the command would list more than {MAX_LISTED_KEYS} keys or \
+                    "UNSUPPORTED ERR not executed, the command would list more than {MAX_LISTED_KEYS} keys or \
                      {MAX_LISTED_BYTES} bytes: use SCAN"
                 ));
             }

@@ -9,6 +9,8 @@ mod atomic;
 mod cluster;
 mod command;
 mod data_types;
+mod empty_key;
+pub(super) mod errors;
 mod explain;
 mod flush;
 mod footprint;
@@ -44,12 +46,13 @@ use super::{
 };
 use crate::{Limits, ReplyFrame, Status};
 use command::{Arguments, Command};
+use errors::format_error;
 use explain::Explanations;
 use footprint::KeyHashes;
 use key_by_key::Part;
 use login::{Admission, RespLogin};
 use mutate::BatchQueue;
-use parse::{CommandLimits, CommandParser};
+use parse::{CommandLimits, CommandParser, describe_malformed};
 use reply::Encoder;
 use requests::Requests;
 use script::NodeScripts;
@@ -192,13 +195,13 @@ impl RespConnection {
         if let (Some(login), Ok(length)) = (&self.session.login, &parsed)
             && login.is_over_limit(length.unwrap_or(input.len()))
         {
-            parsed = Err("too much input before AUTH: log in first".to_owned());
+            parsed = Err(describe_malformed("too much input before AUTH: log in first"));
         }
         let length = match parsed {
             Ok(Some(length)) => length,
             Ok(None) => return ReadOutcome::Incomplete,
             Err(error) => {
-                self.refuse_command(&format!("ERR Protocol error: {error}"), output);
+                self.refuse_command(&error, output);
                 self.is_closed = true;
                 return ReadOutcome::Bytes(input.len());
             }
@@ -322,7 +325,7 @@ impl RespConnection {
         };
         while self.queue.is_empty() {
             let mut reply = Vec::new();
-            let is_started = match run.start_part(now) {
+            let is_started = match run.start_part(now, self.session.is_resp3) {
                 Some(Part::Command(args)) => self.run_command(args, node, frames, &mut reply),
                 Some(Part::Key(command)) => {
                     self.start_command(command, false, node, frames, &mut reply)
@@ -439,11 +442,11 @@ impl RespConnection {
         let max_value = self.limits.max_value as usize;
         let mut result = Ok(());
         command.for_each_key(|key| {
-            if key.is_empty() {
-                result = Err("ERR the key is empty: use at least 1 byte".to_owned());
+            if key.is_empty() && !command.can_name_empty_key() {
+                result = Err(empty_key::EMPTY_KEY_ERROR.to_owned());
             } else if key.len() > max_key {
                 result = Err(format!(
-                    "ERR the key has {} bytes, the limit is {max_key}: shorten it",
+                    "UNSUPPORTED ERR the key has {} bytes, the limit is {max_key}: shorten it",
                     key.len()
                 ));
             }
@@ -451,7 +454,7 @@ impl RespConnection {
         let largest = command.measure_largest_value();
         if largest > max_value {
             result = Err(format!(
-                "ERR the value has {largest} bytes, the limit is {max_value}: split it"
+                "UNSUPPORTED ERR the value has {largest} bytes, the limit is {max_value}: split it"
             ));
         }
         result
@@ -547,17 +550,17 @@ impl RespConnection {
             self.session.watch = Watch::Failed;
         }
         self.parser.start_skipping();
-        self.refuse_command(&task::format_error(crate::ErrorCode::Busy, error), output);
+        self.refuse_command(&format_error(crate::ErrorCode::Busy, error), output);
     }
 
     pub(super) fn refuse_pipeline(&mut self, reason: &str, output: &mut Vec<u8>) {
-        self.refuse_command(&format!("ERR {reason}"), output);
+        self.refuse_command(&format!("UNSUPPORTED ERR {reason}"), output);
         self.is_closed = true;
     }
 
     pub(super) fn on_timeout(&mut self, output: &mut Vec<u8>) {
         self.refuse_command(
-            "ERR the rest of the command did not arrive in time: reconnect and send it again",
+            "FAILED ERR the rest of the command did not arrive in time: reconnect and send it again",
             output,
         );
         self.is_closed = true;

@@ -6,6 +6,15 @@ use std::ops::Range;
 const MAX_LINE_BYTES: usize = 64 << 10;
 const MAX_ARGUMENTS: usize = 64 << 10;
 
+pub(super) fn describe_malformed(text: &str) -> String {
+    format!("ERR Protocol error: {text}")
+}
+
+/// For what Redis, with its higher limits, may accept.
+fn describe_excess(text: &str) -> String {
+    format!("UNSUPPORTED {}", describe_malformed(text))
+}
+
 /// Bounds of what is buffered for one command, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CommandLimits {
@@ -36,7 +45,7 @@ impl CommandParser {
     /// call must pass the same bytes and more.
     ///
     /// # Errors
-    /// The next command cannot be found: the connection must be closed.
+    /// The next command cannot be found: the connection must be closed after this reply.
     pub(super) fn parse(
         &mut self,
         input: &[u8],
@@ -49,7 +58,9 @@ impl CommandParser {
                 Some((b'*', length)) => {
                     let count = parse_length(length).filter(|n| *n <= MAX_ARGUMENTS as i64);
                     let count = count.ok_or_else(|| {
-                        format!("invalid multibulk length: send at most {MAX_ARGUMENTS} arguments")
+                        describe_excess(&format!(
+                            "invalid multibulk length: send at most {MAX_ARGUMENTS} arguments"
+                        ))
                     })?;
                     // As in Redis, a negative length is an empty command.
                     self.remaining = Some(usize::try_from(count).unwrap_or(0));
@@ -66,7 +77,8 @@ impl CommandParser {
             let Some(length) = self.read_length(input, limits)? else { return Ok(None) };
             let end = self.at + length;
             if end > limits.command {
-                return Err(format!("the command exceeds {} bytes: split it", limits.command));
+                let text = format!("the command exceeds {} bytes: split it", limits.command);
+                return Err(describe_excess(&text));
             }
             if input.len() < end + 2 {
                 self.announced = end + 2;
@@ -93,14 +105,20 @@ impl CommandParser {
         let length = match input[line].split_first() {
             Some((b'$', length)) => parse_length(length),
             Some((other, _)) => {
-                return Err(format!("expected '$', got '{}'", other.escape_ascii()));
+                return Err(describe_malformed(&format!(
+                    "expected '$', got '{}'",
+                    other.escape_ascii()
+                )));
             }
-            None => return Err("expected '$', got an empty line".to_owned()),
+            None => return Err(describe_malformed("expected '$', got an empty line")),
         };
         let length = length.and_then(|length| usize::try_from(length).ok());
         let length = length.filter(|length| *length <= limits.argument);
         let length = length.ok_or_else(|| {
-            format!("invalid bulk length: send at most {} bytes per argument", limits.argument)
+            let limit = limits.argument;
+            describe_excess(&format!(
+                "invalid bulk length: send at most {limit} bytes per argument"
+            ))
         })?;
         Ok(Some(length))
     }
@@ -171,18 +189,18 @@ impl CommandParser {
         let Some(newline) = unsearched.iter().position(|byte| *byte == b'\n') else {
             self.searched = input.len();
             if input.len() - self.at > MAX_LINE_BYTES {
-                return Err(format!(
+                return Err(describe_malformed(&format!(
                     "too big inline request or length: send at most {MAX_LINE_BYTES} bytes"
-                ));
+                )));
             }
             return Ok(None);
         };
         let start = self.at;
         let end = self.searched + newline;
         if end - start > MAX_LINE_BYTES {
-            return Err(format!(
+            return Err(describe_malformed(&format!(
                 "too big inline request or length: send at most {MAX_LINE_BYTES} bytes"
-            ));
+            )));
         }
         self.at = end + 1;
         self.searched = self.at;
@@ -217,10 +235,12 @@ fn split_line(
                 let length = rest.iter().position(|byte| *byte == quote);
                 let length = length.ok_or("unbalanced quotes in request")?;
                 if rest[..length].contains(&b'\\') {
-                    return Err("escapes in a line are not supported: send an array".to_owned());
+                    return Err(describe_malformed(
+                        "escapes in a line are not supported: send an array",
+                    ));
                 }
                 if rest.get(length + 1).is_some_and(|byte| !byte.is_ascii_whitespace()) {
-                    return Err("unbalanced quotes in request".to_owned());
+                    return Err(describe_malformed("unbalanced quotes in request"));
                 }
                 arguments.push(at + 1..at + 1 + length);
                 at += length + 2;

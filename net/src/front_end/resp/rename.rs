@@ -7,9 +7,10 @@
 use coronet_ring::Expiry;
 use coronet_ring::consensus::{Action, Batch, Condition, ConditionalWrite, RecordValue};
 
+use super::errors::{describe_error, describe_invalid_reply, format_error};
 use super::reply::Encoder;
 use super::requests::Requests;
-use super::task::{format_error, needs_new_token};
+use super::task::needs_new_token;
 use crate::codec::{ConditionalReply, GetReply, PutBody};
 use crate::{ErrorCode, Quorum, ReplyFrame, Status};
 
@@ -123,10 +124,7 @@ impl RenameTask {
             }
             _ if needs_new_token(reply) => None,
             (Status::Error(code), _) => return Err(format_error(code, reply.body)),
-            _ => Some(
-                ConditionalReply::decode(reply.body)
-                    .map_err(|error| format!("ERR invalid reply: {error}; report this bug"))?,
-            ),
+            _ => Some(ConditionalReply::decode(reply.body).map_err(describe_invalid_reply)?),
         };
         match (std::mem::replace(&mut self.step, Step::Read), result) {
             (Step::Read, Some(_)) if self.idle_reads > 0 => {
@@ -159,7 +157,7 @@ impl RenameTask {
     fn start_again(&mut self, id: u64, requests: &mut Requests<'_>) -> Result<(), String> {
         if self.attempts == MAX_ATTEMPTS {
             return Err(format!(
-                "ERR not applied: the old key has changed during {MAX_ATTEMPTS} attempts; pause its writers"
+                "BUSY ERR not applied: the old key has changed during {MAX_ATTEMPTS} attempts; pause its writers"
             ));
         }
         self.attempts += 1;
@@ -182,7 +180,7 @@ impl RenameTask {
             1 => self.write_new_key(id, &Values::new(found), None, requests)?,
             values => {
                 return Err(format!(
-                    "ERR the key has {values} concurrent values, and only one can move: replace them by SET"
+                    "UNSUPPORTED ERR the key has {values} concurrent values, and only one can move: replace them by SET"
                 ));
             }
         }
@@ -211,7 +209,7 @@ impl RenameTask {
         let (bytes, limit) = (write.value().len(), self.max_value_bytes);
         if bytes > limit {
             return Err(format!(
-                "ERR the value has {bytes} bytes, the limit is {limit}: raise limits.value"
+                "UNSUPPORTED ERR the value has {bytes} bytes, the limit is {limit}: raise limits.value"
             ));
         }
         let put =
@@ -223,11 +221,11 @@ impl RenameTask {
     pub(super) fn write_reply(&self, encoder: &mut Encoder<'_>) {
         match &self.error {
             None => encoder.write_simple("OK"),
-            Some(error) if matches!(self.step, Step::Delete(_) | Step::TakeBack(_)) => encoder
-                .write_error(&format!(
-                    "ERR {}: the new key has the value, and the old one may still exist; {error}",
-                    ErrorCode::InDoubt
-                )),
+            Some(error) if matches!(self.step, Step::Delete(_) | Step::TakeBack(_)) => {
+                let text =
+                    format!("the new key has the value, and the old one may still exist; {error}");
+                encoder.write_error(&describe_error(ErrorCode::InDoubt, &text));
+            }
             Some(error) => encoder.write_error(error),
         }
     }

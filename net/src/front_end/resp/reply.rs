@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use super::errors::describe_invalid_reply;
 use crate::codec::DecodeError;
 use crate::front_end::text::write_decimal;
 
@@ -31,7 +32,7 @@ impl Encoder<'_> {
     }
 
     pub(super) fn write_invalid_reply(&mut self, error: DecodeError) {
-        self.write_error(&format!("ERR invalid reply: {error}; report this bug"));
+        self.write_error(&describe_invalid_reply(error));
     }
 
     pub(super) fn write_integer(&mut self, number: i64) {

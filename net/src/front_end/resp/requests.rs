@@ -3,10 +3,11 @@
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 use coronet_ring::{Expiry, KeyspaceId};
 
+use super::MAX_COMMAND_REQUESTS;
 use super::command::Timeout;
 use crate::codec::{DeleteBody, PutBody, Request, SelectiveGet};
 use crate::front_end::TokenSource;
-use crate::{Op, Quorum, RequestFlags, RequestHeader};
+use crate::{FrameSource, Op, ParseOutcome, Quorum, RequestFlags, RequestFrame, RequestHeader};
 
 /// Appends requests to the frames for the node.
 #[derive(Debug)]
@@ -35,6 +36,32 @@ impl Requests<'_> {
         let request = Request::Get { key };
         let header = RequestHeader { r, ..self.build_header(request.op(), id) };
         request.encode_without_checksum(&header, None, self.frames);
+    }
+
+    /// Reads each key with the id of its position, except for the empty one.
+    pub(super) fn send_gets(&mut self, first_id: u64, keys: &[&[u8]]) {
+        for (id, key) in (first_id..).zip(keys).filter(|(_, key)| !key.is_empty()) {
+            self.send_get(id, key, Quorum::DEFAULT);
+        }
+    }
+
+    /// Drops the requests that the node has not taken yet of the command with the request `id`.
+    /// Returns their number.
+    #[cold]
+    pub(super) fn withdraw_requests(&mut self, id: u64) -> usize {
+        let all = std::mem::take(self.frames);
+        let (mut rest, mut count) = (all.as_slice(), 0);
+        while let Ok(ParseOutcome::Frame { frame, consumed }) =
+            RequestFrame::parse_from(FrameSource::ThisProcess, rest, u32::MAX)
+        {
+            match frame.header.request_id / MAX_COMMAND_REQUESTS == id / MAX_COMMAND_REQUESTS {
+                true => count += 1,
+                false => self.frames.extend_from_slice(&rest[..consumed]),
+            }
+            rest = &rest[consumed..];
+        }
+        self.frames.extend_from_slice(rest);
+        count
     }
 
     /// Reads at least the selected members or fields; with an empty selection, all.

@@ -5,18 +5,27 @@
 //! [`MAX_REPLY_KEYS`] keys is scanned 256 times, once for each value of the last byte of the key
 //! hash. Either way a key that exists during the whole scan is returned, and the node stores no
 //! state.
+//!
+//! A listing has no types, so SCAN with TYPE then reads each key of its reply.
+
+use std::collections::BTreeMap;
 
 use coronet_ring::{PartitionId, key_hash};
 
 use super::command::ScanOptions;
+use super::data_types::describe_type;
+use super::errors::{describe_invalid_reply, format_error};
 use super::glob;
 use super::reply::Encoder;
 use super::requests::Requests;
-use crate::codec::{Cursor, ListBody, ListPage, Request};
+use super::task::find_newest_sibling;
+use crate::codec::{Cursor, GetReply, ListBody, ListPage, Request};
+use crate::{Quorum, ReplyFrame, Status};
 
 /// Most keys of one reply, unless a slice of a partition has more.
 const MAX_REPLY_KEYS: usize = 10_000;
 const MAX_PAGE_KEYS: u32 = 10_000;
+const MAX_PENDING_READS: usize = 64;
 const SLICES_PER_PARTITION: u16 = 256;
 /// DBSIZE counts up to this number and estimates the rest.
 const MAX_COUNTED_KEYS: u64 = 100_000;
@@ -63,7 +72,7 @@ impl Position {
 struct ListedKey {
     partition: u32,
     hash: u64,
-    /// `None` if the key does not match the pattern.
+    /// `None` if the key does not match the pattern or the type.
     key: Option<Vec<u8>>,
 }
 
@@ -77,15 +86,32 @@ pub(super) struct Scan {
     keys: Vec<ListedKey>,
     /// Set once the keys of the reply are complete.
     next: Option<Position>,
+    type_name: Option<&'static str>,
+    /// The indexes of the keys whose type is still to be read.
+    unread: Vec<usize>,
+    /// The index of the key that is being read, by the position of its request's id.
+    reading: BTreeMap<usize, usize>,
+    error: Option<String>,
 }
 
 impl Scan {
     /// `None` if the cursor is invalid.
     pub(super) fn new(options: ScanOptions, partitions: u32) -> Option<Self> {
-        let ScanOptions { cursor, pattern, count, .. } = options;
+        let ScanOptions { cursor, pattern, count, type_name, .. } = options;
         let start = Position::from_cursor(cursor, partitions)?;
         let count = count as usize;
-        Some(Scan { partitions, start, pattern, count, keys: Vec::new(), next: None })
+        Some(Scan {
+            partitions,
+            start,
+            pattern,
+            count,
+            keys: Vec::new(),
+            next: None,
+            type_name,
+            unread: Vec::new(),
+            reading: BTreeMap::new(),
+            error: None,
+        })
     }
 
     pub(super) fn request_first_page(&self, id: u64, requests: &mut Requests<'_>) {
@@ -117,13 +143,57 @@ impl Scan {
         requests.send_request(id, &Request::List(list));
     }
 
-    /// Adds a page; true if the reply is complete.
-    pub(super) fn on_page(
+    /// `part`: the position of the request's id among those of the command. Returns true if the
+    /// command is complete.
+    pub(super) fn on_reply(
         &mut self,
-        id: u64,
-        page: &ListPage<'_>,
+        part: usize,
+        reply: &ReplyFrame<'_>,
         requests: &mut Requests<'_>,
     ) -> bool {
+        let id = reply.header.request_id;
+        let read = self.reading.remove(&part);
+        let result = match (reply.header.status, read) {
+            (Status::Error(code), _) => Err(format_error(code, reply.body)),
+            (_, Some(index)) => self.check_type(index, reply.body),
+            (_, None) => match ListPage::decode(reply.body) {
+                Ok(page) if !self.add_page(id, &page, requests) => return false,
+                Ok(_) => Ok(()),
+                Err(error) => Err(describe_invalid_reply(error)),
+            },
+        };
+        if let Err(error) = result {
+            self.error.get_or_insert(error);
+            self.unread.clear();
+        } else if read.is_some() {
+            self.read_next_key(id, part, requests);
+        } else if self.type_name.is_some() {
+            self.unread = (0..self.keys.len()).filter(|at| self.keys[*at].key.is_some()).collect();
+            (0..MAX_PENDING_READS).for_each(|at| self.read_next_key(id + at as u64, at, requests));
+        }
+        self.reading.is_empty()
+    }
+
+    fn read_next_key(&mut self, id: u64, part: usize, requests: &mut Requests<'_>) {
+        if let Some(index) = self.unread.pop()
+            && let Some(key) = &self.keys[index].key
+        {
+            requests.send_get(id, key, Quorum::DEFAULT);
+            self.reading.insert(part, index);
+        }
+    }
+
+    /// Drops the key unless it has the requested type.
+    fn check_type(&mut self, index: usize, body: &[u8]) -> Result<(), String> {
+        let found = GetReply::decode(body).map_err(describe_invalid_reply)?;
+        if find_newest_sibling(&found).as_ref().map(describe_type) != self.type_name {
+            self.keys[index].key = None;
+        }
+        Ok(())
+    }
+
+    /// Returns true if the keys of the reply are complete.
+    fn add_page(&mut self, id: u64, page: &ListPage<'_>, requests: &mut Requests<'_>) -> bool {
         for entry in page.entries() {
             let hash = key_hash(entry.key);
             if self.start.has_hash(hash) {
@@ -171,6 +241,9 @@ impl Scan {
     }
 
     pub(super) fn write(&self, encoder: &mut Encoder<'_>) {
+        if let Some(error) = &self.error {
+            return encoder.write_error(error);
+        }
         let cursor = self.next.map_or(0, |next| next.to_cursor(self.partitions));
         encoder.write_array(2);
         encoder.write_bulk(cursor.to_string().as_bytes());

@@ -3,9 +3,9 @@
 use coronet_ring::KeyspaceId;
 use coronet_ring::keyspace::DEFAULT_NAME;
 
+use super::errors::format_error;
 use super::reply::Encoder;
 use super::requests::Requests;
-use super::task::format_error;
 use crate::codec::{KeyspaceAction, KeyspaceReply, KeyspaceRequest, Request, Settings};
 use crate::{ErrorCode, ReplyFrame, Status};
 

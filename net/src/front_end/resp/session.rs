@@ -97,7 +97,7 @@ impl Session {
             ("CONFIG", "GET") => write_config(&mut encoder, args),
             ("CONFIG", _) => {
                 encoder.write_error(
-                    "ERR CONFIG SET is not supported: change the settings of coronetd",
+                    "UNSUPPORTED ERR CONFIG SET is not supported: change the settings of coronetd",
                 );
             }
             ("COMMAND", "COUNT") => encoder.write_integer(COMMANDS.len() as i64),
@@ -109,7 +109,7 @@ impl Session {
             }
             ("CLIENT", _) => self.execute_client_command(args, out),
             _ => encoder.write_error(
-                "ERR this form of the command is not supported: see docs/using/REDIS.md",
+                "UNSUPPORTED ERR this form of the command is not supported: see docs/using/REDIS.md",
             ),
         }
     }
@@ -170,7 +170,7 @@ impl Session {
             ("GETNAME", _) if self.name.is_empty() => encoder.write_null(),
             ("GETNAME", _) => encoder.write_bulk(&self.name),
             (other, _) => encoder.write_error(&format!(
-                "ERR CLIENT {other} is not supported: see docs/using/REDIS.md"
+                "UNSUPPORTED ERR CLIENT {other} is not supported: see docs/using/REDIS.md"
             )),
         }
     }

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::data_types::WRONG_TYPE_ERROR;
+use super::errors::{describe_invalid_reply, format_error};
 use super::reply::Encoder;
-use super::task::{MAX_COLLECTED_BYTES, find_newest_sibling, format_error};
+use super::requests::Requests;
+use super::task::{MAX_COLLECTED_BYTES, find_newest_sibling};
 use crate::codec::GetReply;
 use crate::{ReplyFrame, Status, TypedValue};
 
@@ -34,7 +36,17 @@ pub(super) struct CombineTask {
 }
 
 impl CombineTask {
-    pub(super) fn new(operation: SetOperation, keys: usize) -> Self {
+    /// The empty key has no request.
+    pub(super) fn start(operation: SetOperation, keys: &[&[u8]]) -> Self {
+        let mut task = Self::new(operation, keys.len());
+        for (part, _) in keys.iter().enumerate().filter(|(_, key)| key.is_empty()) {
+            task.missing -= 1;
+            task.error = task.add_set(part, Members::new()).err();
+        }
+        task
+    }
+
+    fn new(operation: SetOperation, keys: usize) -> Self {
         CombineTask {
             operation,
             missing: keys,
@@ -50,11 +62,17 @@ impl CombineTask {
     }
 
     /// Handles the reply for the key at position `part`; true once all replies have arrived.
-    pub(super) fn on_reply(&mut self, part: usize, reply: &ReplyFrame<'_>) -> bool {
+    pub(super) fn on_reply(
+        &mut self,
+        part: usize,
+        reply: &ReplyFrame<'_>,
+        requests: &mut Requests<'_>,
+    ) -> bool {
         self.missing -= 1;
         if self.error.is_none()
             && let Err(error) = read_members(reply).and_then(|members| self.add_set(part, members))
         {
+            self.missing -= requests.withdraw_requests(reply.header.request_id);
             *self = CombineTask { error: Some(error), ..Self::new(self.operation, self.missing) };
         }
         self.missing == 0
@@ -83,7 +101,7 @@ impl CombineTask {
         }
         if self.collected_bytes > MAX_COLLECTED_BYTES {
             return Err(format!(
-                "ERR the members exceed {MAX_COLLECTED_BYTES} bytes: request fewer keys"
+                "UNSUPPORTED ERR the members exceed {MAX_COLLECTED_BYTES} bytes: request fewer keys"
             ));
         }
         Ok(())
@@ -103,8 +121,7 @@ fn read_members(reply: &ReplyFrame<'_>) -> Result<Members, String> {
     if let Status::Error(code) = reply.header.status {
         return Err(format_error(code, reply.body));
     }
-    let found = GetReply::decode(reply.body)
-        .map_err(|error| format!("ERR invalid reply: {error}; report this bug"))?;
+    let found = GetReply::decode(reply.body).map_err(describe_invalid_reply)?;
     match find_newest_sibling(&found).map(|newest| newest.decode_typed_value()) {
         None => Ok(Members::new()),
         Some(Some(TypedValue::Set(members))) => Ok(members),

@@ -5,6 +5,7 @@ use coronet_ring::consensus::Condition;
 use super::atomic::AtomicWrite;
 use super::command::{Command, ManyKeys};
 use super::data_types::TypedCommand;
+use super::empty_key::encode_miss;
 use super::flush::FlushTask;
 use super::keys::KeysTask;
 use super::rename::RenameTask;
@@ -39,6 +40,17 @@ impl RespConnection {
         let first_id = self.queue.next_id() * MAX_COMMAND_REQUESTS;
         let find_order = || (node.find_order)(self.session.keyspace);
         let task = match command {
+            Command::Read { key: [], .. }
+            | Command::Update { key: [], .. }
+            | Command::Typed { key: [], .. }
+            | Command::Conditional { key: [], .. }
+            | Command::Batch { key: [], .. }
+            | Command::Rename { from: [], .. } => {
+                return Err(encode_miss(command, requests.now / 1000, self.session.is_resp3));
+            }
+            Command::Many { ref keys, .. } if keys.iter().all(|key| key.is_empty()) => {
+                return Err(encode_miss(command, requests.now / 1000, self.session.is_resp3));
+            }
             Command::Read { key, reply, r } => {
                 requests.send_get(first_id, key, r);
                 Task::Read(reply)
@@ -104,10 +116,8 @@ impl RespConnection {
                 Task::Rename(Box::new(rename))
             }
             Command::Combine { keys, operation } => {
-                for (id, key) in (first_id..).zip(&keys) {
-                    requests.send_get(id, key, Quorum::DEFAULT);
-                }
-                Task::Combine(Box::new(CombineTask::new(operation, keys.len())))
+                requests.send_gets(first_id, &keys);
+                Task::Combine(Box::new(CombineTask::start(operation, &keys)))
             }
             Command::Select(database) => {
                 let select = SelectTask::new(database);
@@ -116,16 +126,17 @@ impl RespConnection {
                 select.send_request(first_id, &mut requests);
                 Task::Select(Box::new(select))
             }
-            Command::Many { keys, kind: ManyKeys::Delete } if let Some(order) = find_order() => {
+            Command::Many { mut keys, kind: ManyKeys::Delete }
+                if let Some(order) = find_order() =>
+            {
+                keys.retain(|key| !key.is_empty());
                 for (id, key) in (first_id..).zip(&keys) {
                     requests.send_delete_if(id, key, Condition::Present, order.w);
                 }
                 Task::Many(Box::new(ManyTask::delete_in_order(&keys, order.w)))
             }
             Command::Many { keys, kind } => {
-                for (id, key) in (first_id..).zip(&keys) {
-                    requests.send_get(id, key, Quorum::DEFAULT);
-                }
+                requests.send_gets(first_id, &keys);
                 Task::Many(Box::new(ManyTask::read(kind, &keys)))
             }
             Command::WriteMany(writes) => {
@@ -153,7 +164,7 @@ impl RespConnection {
                 };
                 script.start(first_id, &caller, &mut requests)?
             }
-            Command::Session => return Err(b"-ERR no request: report this bug\r\n".into()),
+            Command::Session => return Err(b"-FAILED ERR no request: report this bug\r\n".into()),
         };
         Ok(task)
     }

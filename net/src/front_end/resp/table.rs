@@ -164,8 +164,13 @@ const REFUSED_COMMANDS: &[(&str, &str)] = &[
 /// The error reply to an unsupported or unknown command.
 pub(super) fn describe_refusal(name: &str) -> String {
     match REFUSED_COMMANDS.iter().find(|(names, _)| names.split(' ').any(|it| it == name)) {
-        // phpredis turns a reply that begins with ERR into `false`, which libraries take for a result.
         Some((_, reason)) => format!("UNSUPPORTED ERR {name} is not supported: {reason}"),
-        None => format!("ERR unknown command '{name}': COMMAND lists the supported ones"),
+        // Clients of the binary protocol recognize a Redis port by `-ERR`.
+        None if name.contains(|letter: char| !letter.is_ascii_graphic()) => {
+            format!("ERR unknown command '{name}': use a Redis client")
+        }
+        None => {
+            format!("UNSUPPORTED ERR unknown command '{name}': COMMAND lists the supported ones")
+        }
     }
 }

@@ -4,11 +4,12 @@ use std::borrow::Cow;
 
 use coronet_ring::Expiry;
 use coronet_ring::consensus::Condition;
-use coronet_ring::data_types::{DataType, MutationError};
+use coronet_ring::data_types::DataType;
 
 use super::atomic::{AtomicWrite, BatchTask, start_draft, write_property};
 use super::command::{ManyKeys, ReadReply};
-use super::data_types::{OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, describe_type, read_string};
+use super::data_types::{Query, WRONG_TYPE_ERROR, describe_type, read_string};
+use super::errors::format_error;
 use super::flush::FlushTask;
 use super::key_writes::KeyWrites;
 use super::keys::KeysTask;
@@ -22,19 +23,12 @@ use super::select::SelectTask;
 use super::sets::CombineTask;
 use super::update::UpdateTask;
 use super::watch::has_effect;
-use crate::codec::{ConditionalReply, ErrorReply, GetReply, ListPage, PutReply, ReplySibling};
+use crate::codec::{ConditionalReply, GetReply, ListPage, PutReply, ReplySibling};
 use crate::front_end::text::encode_opaque;
-use crate::{ErrorCode, Quorum, ReplyFrame, Status};
+use crate::{ErrorCode, Op, Quorum, ReplyFrame, Status};
 
 /// Most bytes of values that one command collects.
 pub(super) const MAX_COLLECTED_BYTES: usize = 64 << 20;
-
-/// Errors for which Redis has a prefix of its own; all others begin with `ERR`.
-const ERROR_KINDS: [(ErrorCode, &str); 3] = [
-    (ErrorCode::NotEnoughReplicas, "NOREPLICAS"),
-    (ErrorCode::Unauthenticated, "WRONGPASS"),
-    (ErrorCode::Denied, "NOPERM"),
-];
 
 /// A command in progress.
 #[derive(Debug)]
@@ -104,14 +98,17 @@ enum ManyKind {
 
 impl ManyTask {
     pub(super) fn read(kind: ManyKeys, keys: &[&[u8]]) -> Self {
+        let stored = keys.iter().filter(|key| !key.is_empty());
         let kind = match kind {
             ManyKeys::Values => ManyKind::Values(vec![None; keys.len()]),
             ManyKeys::Count => ManyKind::Count(0),
-            ManyKeys::Delete => ManyKind::Delete(0, keys.iter().map(|key| key.to_vec()).collect()),
+            ManyKeys::Delete => {
+                ManyKind::Delete(0, stored.clone().map(|key| key.to_vec()).collect())
+            }
         };
         ManyTask {
             kind,
-            missing: keys.len(),
+            missing: stored.count(),
             collected_bytes: 0,
             writes: KeyWrites::default(),
             error: None,
@@ -149,6 +146,7 @@ impl ManyTask {
             return false;
         }
         self.missing -= 1;
+        let had_error = self.error.is_some();
         self.writes.record_reply(reply);
         if let Status::Error(code) = reply.header.status {
             self.error.get_or_insert_with(|| format_error(code, reply.body));
@@ -164,7 +162,7 @@ impl ManyTask {
                 self.collected_bytes += sibling.value.len();
                 if self.collected_bytes > MAX_COLLECTED_BYTES {
                     let text = format!(
-                        "ERR the values exceed {MAX_COLLECTED_BYTES} bytes: request fewer keys"
+                        "UNSUPPORTED ERR the values exceed {MAX_COLLECTED_BYTES} bytes: request fewer keys"
                     );
                     self.error = Some(text);
                     *values = Vec::new();
@@ -175,6 +173,9 @@ impl ManyTask {
             }
             (ManyKind::Count(count) | ManyKind::Delete(count, _), Some(_)) => *count += 1,
             _ => {}
+        }
+        if !had_error && self.error.is_some() && reply.header.op == Op::Get.to_u8() {
+            self.missing -= requests.withdraw_requests(reply.header.request_id);
         }
         if self.missing == 0
             && self.error.is_none()
@@ -241,7 +242,7 @@ impl Task {
     ) -> bool {
         let id = reply.header.request_id;
         let page = match (reply.header.status, &self) {
-            (Status::Ok, Task::Scan(_) | Task::CountKeys(_)) => ListPage::decode(reply.body).ok(),
+            (Status::Ok, Task::CountKeys(_)) => ListPage::decode(reply.body).ok(),
             _ => None,
         };
         match (&mut *self, page) {
@@ -285,12 +286,12 @@ impl Task {
             }
             (Task::Flush(flush), _) => flush.on_reply(part, reply, requests),
             (Task::Rename(rename), _) => rename.on_reply(reply, requests),
-            (Task::Combine(combine), _) => combine.on_reply(part, reply),
+            (Task::Combine(combine), _) => combine.on_reply(part, reply, requests),
             (Task::Keys(keys), _) => keys.on_reply(reply, requests),
             (Task::Select(select), _) => select.on_reply(reply, requests),
-            (Task::Scan(scan), Some(page)) => scan.on_page(id, &page, requests),
+            (Task::Scan(scan), _) => scan.on_reply(part, reply, requests),
             (Task::CountKeys(count), Some(page)) => count.on_page(id, &page, requests),
-            (Task::Scan(_) | Task::CountKeys(_), None) => true,
+            (Task::CountKeys(_), None) => true,
         }
     }
 
@@ -345,6 +346,7 @@ impl Task {
             (Task::Rename(rename), _) => rename.write_reply(encoder),
             (Task::Combine(combine), _) => combine.write_reply(encoder),
             (Task::Keys(keys), _) => keys.write_reply(encoder),
+            (Task::Scan(scan), _) => scan.write(encoder),
             (Task::Select(select), _) => select.write_reply(last, encoder),
             (Task::Batch(batch), Status::Error(code))
                 if let Some(prefix) = batch.error_prefix
@@ -375,7 +377,6 @@ impl Task {
                 let context = encode_opaque(context.unwrap_or_default()).to_string();
                 encoder.write_bulk(context.as_bytes());
             }
-            (Task::Scan(scan), _) => scan.write(encoder),
             (Task::CountKeys(count), _) => count.write(encoder),
         }
     }
@@ -461,19 +462,6 @@ fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut E
             found.iter().for_each(|sibling| encoder.write_bulk(sibling.value));
         }
     }
-}
-
-pub(super) fn format_error(code: ErrorCode, body: &[u8]) -> String {
-    if code == ErrorCode::WrongType {
-        return WRONG_TYPE_ERROR.to_owned();
-    }
-    let kind =
-        ERROR_KINDS.iter().find(|(known, _)| *known == code).map_or("ERR", |(_, kind)| *kind);
-    let text = ErrorReply::decode(body).map(|error| error.text).unwrap_or_default();
-    if text.contains(&MutationError::Overflow.to_string()) {
-        return OVERFLOW_ERROR.to_owned();
-    }
-    format!("{kind} {code}: {text}")
 }
 
 /// The sibling for commands that return one value. Siblings are sorted by dot, so ties are

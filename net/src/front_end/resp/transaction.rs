@@ -117,7 +117,9 @@ impl Transaction {
     ) -> Result<(), String> {
         let name = command::find_name(args)?;
         if REFUSED_COMMANDS.contains(&name) {
-            return Err(format!("ERR {name} is not allowed in a transaction: send it outside"));
+            return Err(format!(
+                "UNSUPPORTED ERR {name} is not allowed in a transaction: send it outside"
+            ));
         }
         if matches!(self.phase, Phase::Aborted(_)) {
             return Ok(());
@@ -125,7 +127,9 @@ impl Transaction {
         let input = &args.input[..args.ranges.last().map_or(0, |range| range.end)];
         self.bytes += input.len() + size_of_val(args.ranges) + size_of::<QueuedCommand>();
         if self.bytes > max_bytes {
-            return Err(format!("ERR the transaction exceeds {max_bytes} bytes: split it"));
+            return Err(format!(
+                "UNSUPPORTED ERR the transaction exceeds {max_bytes} bytes: split it"
+            ));
         }
         self.is_lone_script = matches!(command, Some(Command::Script(_)))
             && self.commands.is_empty()

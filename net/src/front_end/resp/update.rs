@@ -9,9 +9,10 @@ use coronet_ring::causality::reservation::{RESERVED, RESERVED_IN_DOUBT};
 use super::atomic::WriteReply;
 use super::command::{NewExpiry, Timeout, Update};
 use super::data_types::{WRONG_TYPE_ERROR, read_string};
+use super::errors::{describe_error, describe_invalid_reply, format_error};
 use super::reply::Encoder;
 use super::requests::{Requests, WriteOptions};
-use super::task::{find_newest_sibling, format_error};
+use super::task::find_newest_sibling;
 use crate::codec::{GetReply, MutateReply, PutBody};
 use crate::{ErrorCode, Mutation, MutationOp, Quorum, ReplyFrame, Status};
 
@@ -97,8 +98,7 @@ impl UpdateTask {
             // Only nodes without the value could take the change, for example fallback replicas.
             (Step::Touch, Status::Error(ErrorCode::Changed)) => {
                 let cause = "no replica with the value can store the change: check the nodes";
-                let code = ErrorCode::NotEnoughReplicas;
-                self.result = Some(Err(format!("NOREPLICAS {code}: {cause}")));
+                self.result = Some(Err(describe_error(ErrorCode::NotEnoughReplicas, cause)));
             }
             // A SET has replaced the value since the read.
             (Step::TypedTouch, Status::Error(ErrorCode::WrongType)) if can_retry => {
@@ -108,7 +108,7 @@ impl UpdateTask {
             (Step::Read | Step::RepairingRead, _) => match GetReply::decode(reply.body) {
                 Ok(found) => self.on_read(id, &found, requests),
                 Err(error) => {
-                    self.result = Some(Err(format!("ERR invalid reply: {error}; report this bug")));
+                    self.result = Some(Err(describe_invalid_reply(error)));
                 }
             },
             (Step::Touch, _) if matches!(read_result(), Some(RESERVED | RESERVED_IN_DOUBT)) => {
@@ -119,8 +119,8 @@ impl UpdateTask {
             }
             (Step::TypedTouch, _) if is_missed() && can_retry => self.repair_key(id, requests),
             (Step::TypedTouch, _) if is_missed() => {
-                let text = "ERR the replica does not have the value yet: retry";
-                self.result = Some(Err(text.to_owned()));
+                let text = "the replica does not have the value yet: retry";
+                self.result = Some(Err(describe_error(ErrorCode::Busy, text)));
             }
             (Step::Touch | Step::TypedTouch | Step::Write, _) => {
                 self.result = Some(Ok(true));
@@ -128,7 +128,7 @@ impl UpdateTask {
         }
         if self.has_silent_touch && matches!(self.result, Some(Err(_) | Ok(false))) {
             let cause = "a silent replica may have changed the expiry: read the key";
-            self.result = Some(Err(format!("ERR {}: {cause}", ErrorCode::InDoubt)));
+            self.result = Some(Err(describe_error(ErrorCode::InDoubt, cause)));
         }
         if matches!(self.result, Some(Err(_))) && self.doubt.is_some() {
             self.result = self.doubt.take().map(Err);

@@ -9,7 +9,7 @@ use coronet_sim::Faults;
 
 use crate::script::{START_TIME, Script, build_keys};
 
-const FULL: &str = "-ERR disk full, not applied";
+const FULL: &str = "-FAILED ERR disk full, not applied";
 
 /// The keys share a register. The first 4 have a value.
 fn start_full(hosts: &[usize], bug: Option<Bug>) -> (Script, Vec<String>) {

@@ -524,6 +524,6 @@ fn write_that_has_become_late_while_it_waited_is_busy() {
         join(send(300, 0, format!("SET {last} {value}")), send(2900, 1, format!("SET {last} new")));
     let (others, (late, _)) = script.world.sim.block_on(join(others, rivals));
     assert_eq!(others, ["+OK\r\n"; 34]);
-    assert!(late.starts_with("-ERR busy"), "{late}");
+    assert!(late.starts_with("-BUSY ERR busy"), "{late}");
     assert_eq!(script.redis(2, &format!("GET {last}")), "new");
 }

@@ -32,7 +32,7 @@ fn expire_all(script: &Script, keys: &[String], hosts: usize) -> Vec<String> {
 
 fn check_served_or_busy(script: &Script, keys: &[String], replies: &[String], min_served: usize) {
     let count = |text| replies.iter().filter(|reply| reply.starts_with(text)).count();
-    let [served, busy] = [":1", "-ERR busy"].map(count);
+    let [served, busy] = [":1", "-BUSY ERR busy"].map(count);
     assert!(served >= min_served && busy > 0 && served + busy == keys.len(), "{replies:?}");
     for (key, reply) in keys.iter().zip(replies).step_by(9) {
         let ttl = script.redis(1, &format!("TTL {key}"));

@@ -75,8 +75,11 @@ fn transaction_stops_at_its_first_failure_and_leaves_no_value_without_its_lifeti
         let ttls = Vec::from_iter(keys.iter().map(|key| script.redis(1, &format!("TTL {key}"))));
         let written = ttls.iter().take_while(|ttl| !ttl.starts_with('-')).count();
         assert!(ttls[written..].iter().all(|ttl| ttl == "-2"), "{ttls:?}");
-        let outcome = if written > 0 { "possibly applied to some keys" } else { "not applied" };
-        assert!(reply.starts_with("-NOREPLICAS") && reply.contains(outcome), "{reply}");
+        let start = match written {
+            0 => "-NOREPLICAS not enough replicas, not applied",
+            _ => "-INDOUBT ERR not enough replicas, possibly applied to some keys",
+        };
+        assert!(reply.starts_with(start), "{reply}");
         applied.push(written);
     }
     assert!(applied.iter().any(|keys| *keys > 0));

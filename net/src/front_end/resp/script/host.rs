@@ -72,7 +72,11 @@ impl ScriptHost {
                 Err(text) => encoder.write_error(&text),
             },
         }
-        Ok(reply)
+        // Valkey would have gone on, so the script must not end with half of its writes.
+        match reply.strip_prefix(b"-UNSUPPORTED ERR ") {
+            Some(reason) => Err(String::from_utf8_lossy(reason.trim_ascii_end()).into_owned()),
+            None => Ok(reply),
+        }
     }
 
     fn check_command(&self, command: &Command<'_>, args: Arguments<'_>) -> Result<(), String> {

@@ -14,11 +14,12 @@ pub use self::cache::ScriptCache;
 use self::cache::Sha;
 pub use self::host::ScriptHost;
 use super::command::{Arguments, describe_wrong_count};
+use super::errors::format_error;
 use super::reply::Encoder;
 use super::requests::Requests;
-use super::task::{Task, format_error};
+use super::task::Task;
 use crate::codec::PutBody;
-use crate::{ErrorCode, Quorum, ReplyFrame, Status};
+use crate::{Quorum, ReplyFrame, Status};
 
 /// Compiling can take a time that grows with the square of the length.
 const MAX_SOURCE_BYTES: usize = 16 << 10;
@@ -40,7 +41,6 @@ impl NodeScripts<'_> {
     pub(crate) const OFF: Self = NodeScripts { find_cache: &|| None, authorize: &|_, _| Ok(false) };
 }
 
-/// phpredis raises no exception at an error that begins with ERR.
 pub fn describe_script_refusal(reason: &str) -> String {
     format!("UNSUPPORTED ERR the script has changed nothing: {reason}")
 }
@@ -97,7 +97,11 @@ impl<'a> ScriptCommand<'a> {
             ("FLUSH", 2, _) | ("FLUSH", 3, "SYNC" | "ASYNC") => Verb::Flush,
             ("FLUSH", ..) => return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
             ("KILL", ..) => return Err("NOTBUSY No scripts in execution right now.".to_owned()),
-            _ => return Err(format!("ERR unknown subcommand '{word}': use LOAD, EXISTS or FLUSH")),
+            _ => {
+                return Err(format!(
+                    "UNSUPPORTED ERR unknown subcommand '{word}': use LOAD, EXISTS or FLUSH"
+                ));
+            }
         };
         let arguments = args.iter_from(2).filter(|_| verb == Verb::Exists).collect();
         Ok(ScriptCommand { name: "SCRIPT", verb, key: None, arguments })
@@ -206,10 +210,6 @@ impl ScriptTask {
         let Status::Error(code) = last.header.status else {
             return encoder.out.extend_from_slice(last.body);
         };
-        let prefix = match code {
-            ErrorCode::Unsupported | ErrorCode::ValueTooLarge => "UNSUPPORTED ",
-            _ => "",
-        };
-        encoder.write_error(&format!("{prefix}{}", format_error(code, last.body)));
+        encoder.write_error(&format_error(code, last.body));
     }
 }

@@ -252,6 +252,9 @@ fn mget_of_more_than_64_mib_is_refused_and_the_connection_serves_on() {
     node.connect_client(0).put(b"k", &[b'v'; 16 << 10]);
     let conn = node.connect_as(0, RESP);
     let mget = |keys| conn.exchange_text(encode_command(&format!("MGET{}", " k".repeat(keys))));
-    assert_eq!(mget(4097), "-ERR the values exceed 67108864 bytes: request fewer keys\r\n");
+    assert_eq!(
+        mget(4097),
+        "-UNSUPPORTED ERR the values exceed 67108864 bytes: request fewer keys\r\n"
+    );
     assert!(mget(2).starts_with("*2\r\n$16384\r\n"));
 }

@@ -65,7 +65,7 @@ fn long_scripts_get_a_share_of_the_core_and_short_ones_go_on() {
         node.advance_time(Duration::from_millis(1));
     }
     let replies = conn.exchange_text("");
-    let [ended, busy] = [REFUSAL, "-ERR busy"].map(|it| replies.matches(it).count());
+    let [ended, busy] = [REFUSAL, "-BUSY ERR busy"].map(|it| replies.matches(it).count());
     assert!((1..10).contains(&ended) && ended + busy == 32, "{replies}");
     assert_eq!(eval(&conn, "return redis.call('incr', 'k')"), ":1\r\n");
     node.tick_after(Duration::from_secs(1));
@@ -98,7 +98,7 @@ fn short_texts_cannot_fill_the_memory_with_replies() {
     let pipeline =
         String::from_iter((0..40).map(|it| format!("EVAL return(ARGV[1]:rep(1e6)) 1 {it} x\r\n")));
     let replies = connect(&node).exchange_text(pipeline);
-    assert!((30..40).contains(&replies.matches("-ERR busy").count()));
+    assert!((30..40).contains(&replies.matches("-BUSY ERR busy").count()));
 }
 
 #[test]
