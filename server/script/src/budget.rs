@@ -38,6 +38,8 @@ pub enum Stop {
     Time,
     Depth,
     Reply,
+    /// Of one call; the interpreter has room for about 8000.
+    Values,
     /// With the error of the host.
     Refused(String),
 }
@@ -94,6 +96,12 @@ impl Budget {
     /// For a buffer outside of the interpreter.
     pub fn check_size(&self, bytes: usize) -> mlua::Result<()> {
         if bytes > self.limits.memory_bytes { Err(self.stop(Stop::Memory)) } else { Ok(()) }
+    }
+
+    /// Extends a buffer outside of the interpreter.
+    pub fn append(&self, bytes: &[u8], out: &mut Vec<u8>) -> mlua::Result<()> {
+        self.check_size(out.len() + bytes.len())?;
+        self.spend_on_bytes(bytes.len()).map(|()| out.extend_from_slice(bytes))
     }
 
     /// Returns the error that unwinds the script. The first reason stays.

@@ -5,23 +5,31 @@ use std::rc::Rc;
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
 use crate::budget::Budget;
-use crate::errors::raise_reply;
+use crate::errors::{build_refusal, raise_reply};
 use crate::reply::format_number;
 use crate::{Run, Stop, compute_sha};
 
 /// The work of a command besides its bytes, and that of each argument and part of its reply.
 const COMMAND_STEPS: u64 = 100;
 const PART_STEPS: u64 = 8;
-const LOG_LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
+/// As INFO reports it, and with one byte per part.
+const VERSION: (&str, f64) = ("7.2.0", 7.0 * 65_536.0 + 2.0 * 256.0);
+const REPL_ALL: f64 = 3.0;
 
 pub(crate) fn build_library(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     let run = Rc::clone(run);
     let index = lua.create_function(move |lua, (library, name): (Table, LuaString)| {
-        let bytes = &name.as_bytes()[..];
-        let member = match LOG_LEVELS.iter().position(|level| level.as_bytes() == bytes) {
-            Some(level) => Value::Number(level as f64),
-            None => {
-                build_function(lua, bytes, &run).transpose()?.map_or(Value::Nil, Value::Function)
+        let member = match &name.as_bytes()[..] {
+            b"LOG_DEBUG" | b"REPL_NONE" => Value::Number(0.0),
+            b"LOG_VERBOSE" | b"REPL_AOF" => Value::Number(1.0),
+            b"LOG_NOTICE" | b"REPL_REPLICA" | b"REPL_SLAVE" => Value::Number(2.0),
+            b"LOG_WARNING" => Value::Number(3.0),
+            b"REPL_ALL" => Value::Number(REPL_ALL),
+            b"SERVER_NAME" => Value::String(lua.create_string("coronet")?),
+            b"REDIS_VERSION" | b"VALKEY_VERSION" => Value::String(lua.create_string(VERSION.0)?),
+            b"REDIS_VERSION_NUM" | b"VALKEY_VERSION_NUM" => Value::Number(VERSION.1),
+            name => {
+                build_function(lua, name, &run).transpose()?.map_or(Value::Nil, Value::Function)
             }
         };
         library.raw_set(&name, &member).map(|()| member)
@@ -49,13 +57,21 @@ fn build_function(lua: &Lua, name: &[u8], run: &Rc<Run>) -> Option<mlua::Result<
             let kind: &[u8] = if text.contains(&b' ') { b"" } else { b"ERR " };
             wrap_text(lua, "err", &[kind, text].concat())
         }),
-        b"sha1hex" => lua.create_function(move |_, text: LuaString| {
-            let text = text.as_bytes();
-            run.budget.spend(text.len() as u64 / 2).map(|()| compute_sha(&text))
+        b"sha1hex" => lua.create_function(move |lua, text: Value| {
+            // As in Valkey, the `false` of an absent key counts as an empty string.
+            let text = lua.coerce_string(text)?.map(|it| it.as_bytes());
+            let text = text.as_deref().unwrap_or_default();
+            run.budget.spend(text.len() as u64 / 2).map(|()| compute_sha(text))
         }),
         b"replicate_commands" => lua.create_function(|_, ()| Ok(true)),
         // A script could fill the node's log.
-        b"log" => lua.create_function(|_, ()| Ok(())),
+        b"log" | b"debug" => lua.create_function(|_, ()| Ok(())),
+        b"breakpoint" => lua.create_function(|_, ()| Ok(false)),
+        b"acl_check_cmd" => build_refusal(lua, &run, "redis.acl_check_cmd"),
+        b"set_repl" => lua.create_function(move |_, targets: f64| match targets == REPL_ALL {
+            true => Ok(()),
+            false => Err(run.budget.stop(Stop::Refused("all writes are replicated".into()))),
+        }),
         b"setresp" => lua.create_function(move |_, version: u8| match version {
             2 => Ok(()),
             _ => Err(run.budget.stop(Stop::Refused("commands reply to scripts in RESP2".into()))),

@@ -1,8 +1,9 @@
 //! The errors of a script, with the texts of Valkey. Those of a limit become a [`Stop`].
 
+use std::fmt;
 use std::rc::Rc;
 
-use mlua::{Error, Function, Lua, LuaString, Value};
+use mlua::{Error, Function, Lua, LuaString, MultiValue, Value};
 
 use crate::budget::Budget;
 use crate::reply::encode_error;
@@ -12,6 +13,77 @@ use crate::{CHUNK_NAME, Run, Stop};
 const MAX_BUILTIN_FRAMES: usize = 8;
 /// Unwinding takes as long as so many instructions.
 const ERROR_STEPS: u64 = 200;
+
+/// The place in the registry for the value of an [`OwnError`].
+const OWN_ERROR_SLOT: &str = "own error";
+
+/// Raised by `error` and `assert`. The interpreter tells its limits only by their texts, which a
+/// script could raise, too.
+#[derive(Debug)]
+struct OwnError;
+
+impl fmt::Display for OwnError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("error of the script")
+    }
+}
+
+impl std::error::Error for OwnError {}
+
+pub(crate) fn build_error(lua: &Lua) -> mlua::Result<Function> {
+    lua.create_function(|lua, (value, level): (Value, Option<f64>)| {
+        raise_value(lua, value, level.map_or(1, |it| it as u16))
+    })
+}
+
+pub(crate) fn build_assert(lua: &Lua) -> mlua::Result<Function> {
+    lua.create_function(|lua, mut values: MultiValue| {
+        if !matches!(values.front(), None | Some(Value::Nil | Value::Boolean(false))) {
+            return Ok(values);
+        }
+        values.truncate(2);
+        let text = match (values.pop_front(), values.pop_front()) {
+            (None, _) => "bad argument #1 to 'assert' (value expected)".to_owned(),
+            (_, None | Some(Value::Nil)) => "assertion failed!".to_owned(),
+            (_, Some(text)) if is_text(&text) => return raise_value(lua, text, 1),
+            (_, Some(other)) => {
+                format!("bad argument #2 to 'assert' (string expected, got {})", other.type_name())
+            }
+        };
+        raise_value(lua, Value::String(lua.create_string(text)?), 1)
+    })
+}
+
+fn is_text(value: &Value) -> bool {
+    matches!(value, Value::String(_) | Value::Integer(_) | Value::Number(_))
+}
+
+/// A text begins with the position of the caller at `level`, unless that is 0.
+fn raise_value(lua: &Lua, mut value: Value, level: u16) -> mlua::Result<MultiValue> {
+    if level > 0
+        && let Some(text) = lua.coerce_string(value.clone())?
+    {
+        let position = lua.inspect_stack(level.into(), |frame| {
+            Some(format!("{}:{}: ", frame.source().short_src?, frame.current_line()?))
+        });
+        let text = [position.flatten().unwrap_or_default().as_bytes(), &text.as_bytes()].concat();
+        value = Value::String(lua.create_string(text)?);
+    }
+    lua.set_named_registry_value(OWN_ERROR_SLOT, value)?;
+    Err(Error::external(OwnError))
+}
+
+/// A function that Valkey has: it ends the script without its writes.
+pub(crate) fn build_refusal(
+    lua: &Lua,
+    run: &Rc<Run>,
+    name: &'static str,
+) -> mlua::Result<Function> {
+    let run = Rc::clone(run);
+    lua.create_function(move |_, ()| -> mlua::Result<()> {
+        Err(run.budget.stop(Stop::Refused(format!("scripts have no function {name}"))))
+    })
+}
 
 /// `redis.call` raises the reply of its command.
 pub(crate) fn raise_reply(text: String) -> Error {
@@ -40,11 +112,20 @@ fn find_cause(error: &Error) -> &Error {
     }
 }
 
+fn lacks_room(error: &Error) -> bool {
+    match error {
+        Error::BadArgument { cause, .. } => lacks_room(cause),
+        _ => matches!(error, Error::StackError),
+    }
+}
+
 pub(crate) fn describe_error(error: &Error, budget: &Budget) -> String {
     let text = match find_cause(error) {
         Error::SyntaxError { message, .. } => {
             return format!("Error compiling script (new function): {message}");
         }
+        Error::ExternalError(reply) => return reply.to_string(),
+        cause if lacks_room(cause) => return budget.stop(Stop::Values).to_string(),
         Error::RuntimeError(text) | Error::MemoryError(text) => text.clone(),
         other => other.to_string(),
     };
@@ -59,12 +140,17 @@ fn detect_limit(text: &[u8], budget: &Budget) {
         budget.stop(Stop::Memory);
     } else if text.ends_with(b"stack overflow") || text == b"error in error handling" {
         budget.stop(Stop::Depth);
+    } else if text.ends_with(b"too many results to unpack") {
+        budget.stop(Stop::Values);
     }
 }
 
 /// What the script gets of an error that it has caught. Raises a stop again.
 pub(crate) fn expose_error(lua: &Lua, error: Value, budget: &Budget) -> mlua::Result<Value> {
     let exposed = match error {
+        Value::Error(error) if find_cause(&error).downcast_ref::<OwnError>().is_some() => {
+            lua.named_registry_value(OWN_ERROR_SLOT)?
+        }
         Value::Error(error) => {
             let text = describe_error(&error, budget);
             match find_cause(&error) {

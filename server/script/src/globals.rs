@@ -3,15 +3,16 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{Lua, LuaString, StdLib, Table, Value};
+use mlua::{FromLua, Lua, LuaString, StdLib, Table, Value};
 
-use crate::errors::{describe_error, expose_error, raise_at_caller};
-use crate::{Run, Script, Stop, commands, strings};
+use crate::errors::{build_assert, build_error, describe_error, expose_error, raise_at_caller};
+use crate::{Run, Script, Stop, commands, joins, strings};
 
 /// The functions of the base library that reach nothing outside, and whose work is bounded by memory.
-const PLAIN_NAMES: &str = "_VERSION assert error getmetatable ipairs next pairs rawequal rawget \
-                           rawset select setmetatable tonumber tostring type";
-/// Valkey has these.
+const PLAIN_NAMES: &str = "_VERSION gcinfo getmetatable ipairs next pairs rawequal rawget rawset \
+                           select setmetatable tonumber tostring type";
+/// Valkey has these; the last three if it is configured so.
+const MISSING_FUNCTIONS: &str = "load loadstring getfenv setfenv newproxy";
 const MISSING_LIBRARIES: &str = "bit cjson cmsgpack coroutine os struct";
 
 // Each chunk gets the functions `spend` and `expose`, and sees the whole interpreter.
@@ -44,7 +45,19 @@ const TABLE: &str = "local spend = ...
         if type(list) == 'table' and tonumber(at) then spend(#list - at) end
     end
     return {
-        concat = table.concat, getn = table.getn, maxn = table.maxn,
+        getn = table.getn, setn = table.setn, maxn = table.maxn,
+        foreach = function(list, visit)
+            for key, value in next, list do
+                local result = visit(key, value)
+                if result ~= nil then return result end
+            end
+        end,
+        foreachi = function(list, visit)
+            for at = 1, #list do
+                local result = visit(at, rawget(list, at))
+                if result ~= nil then return result end
+            end
+        end,
         insert = function(list, ...)
             if select('#', ...) > 1 then pay_shift(list, ...) end
             table.insert(list, ...)
@@ -57,12 +70,21 @@ const TABLE: &str = "local spend = ...
             end)
         end,
     }";
+/// Nothing is freed before the end of the script.
+const COLLECT_GARBAGE: &str = "return function(action)
+        if action == 'count' then return collectgarbage(action) end
+        return action == 'step' or 0
+    end";
 
 pub(crate) fn build_globals(lua: &Lua, script: &Script<'_>, run: &Rc<Run>) -> mlua::Result<Table> {
     let globals = lua.create_table_with_capacity(0, 8)?;
     for (name, strings) in [("KEYS", script.keys), ("ARGV", script.arguments)] {
         let list = lua.create_table_with_capacity(strings.len(), 0)?;
-        strings.iter().try_for_each(|bytes| list.raw_push(lua.create_string(bytes)?))?;
+        for bytes in strings {
+            // Lua hashes only 32 bytes of a string, and compares it with all that agree in those.
+            run.budget.spend_on_bytes(bytes.len())?;
+            list.raw_push(lua.create_string(bytes)?)?;
+        }
         globals.raw_set(name, list)?;
     }
     let run = Rc::clone(run);
@@ -91,7 +113,10 @@ fn build_global(lua: &Lua, globals: &Table, name: &str, run: &Rc<Run>) -> mlua::
         "redis" | "server" => commands::build_library(lua, run).map(Value::Table),
         "string" => open_strings(lua, run).map(Value::Table),
         "math" => open_math(lua, run).map(Value::Table),
-        "table" => lua.load_std_libs(StdLib::TABLE).and_then(|()| run_builtin(lua, TABLE, run)),
+        "table" => open_tables(lua, run).map(Value::Table),
+        "error" => build_error(lua).map(Value::Function),
+        "assert" => build_assert(lua).map(Value::Function),
+        "collectgarbage" => run_builtin(lua, COLLECT_GARBAGE, run),
         "pcall" => run_builtin(lua, PCALL, run),
         "xpcall" => run_builtin(lua, XPCALL, run),
         "unpack" => run_builtin(lua, UNPACK, run),
@@ -99,6 +124,9 @@ fn build_global(lua: &Lua, globals: &Table, name: &str, run: &Rc<Run>) -> mlua::
         _ if is_among(PLAIN_NAMES) => lua.globals().raw_get(name),
         _ if is_among(MISSING_LIBRARIES) => {
             Err(run.budget.stop(Stop::Refused(format!("scripts have no library {name}"))))
+        }
+        _ if is_among(MISSING_FUNCTIONS) => {
+            Err(run.budget.stop(Stop::Refused(format!("scripts have no function {name}"))))
         }
         _ => {
             let text =
@@ -108,13 +136,19 @@ fn build_global(lua: &Lua, globals: &Table, name: &str, run: &Rc<Run>) -> mlua::
     }
 }
 
-fn run_builtin(lua: &Lua, source: &str, run: &Rc<Run>) -> mlua::Result<Value> {
+fn run_builtin<T: FromLua>(lua: &Lua, source: &str, run: &Rc<Run>) -> mlua::Result<T> {
     let (payer, catcher) = (Rc::clone(run), Rc::clone(run));
     // The cast saturates, and `min` turns NaN into the maximum.
     let spend = move |_: &Lua, steps: f64| payer.budget.spend(steps.abs().min(f64::MAX) as u64);
     let expose = move |lua: &Lua, error| expose_error(lua, error, &catcher.budget);
     let helpers = (lua.create_function(spend)?, lua.create_function(expose)?);
     lua.load(source).set_name("=builtin").call(helpers)
+}
+
+fn open_tables(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
+    lua.load_std_libs(StdLib::TABLE)?;
+    let library: Table = run_builtin(lua, TABLE, run)?;
+    library.raw_set("concat", joins::build_concat(lua, run)?).map(|()| library)
 }
 
 fn open_strings(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {

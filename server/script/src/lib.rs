@@ -2,7 +2,7 @@
 //!
 //! The runs of a [`Sandbox`] share an interpreter, which never collects garbage. A script sees only
 //! what `globals` builds for it, and its key only through its [`Host`] (`commands`). It pays for its work
-//! from a `budget`, also for that of `strings` and their `pattern`s. `reply` encodes what it returns.
+//! from a `budget`, also for that of `strings`, their `pattern`s and `joins`. `reply` encodes what it returns.
 //!
 //! Invariants: after a [`Stop`] no further instruction of the script runs; `pcall` cannot catch it.
 //! No table that one script can reach is reachable for another.
@@ -11,6 +11,7 @@ mod budget;
 mod commands;
 mod errors;
 mod globals;
+mod joins;
 mod pattern;
 mod reply;
 mod strings;

@@ -8,9 +8,9 @@ use mlua::{
     FromLuaMulti, Function, IntoLuaMulti, Lua, LuaString, MultiValue, StdLib, Table, Value,
 };
 
-use crate::errors::raise_at_caller;
+use crate::errors::{build_refusal, raise_at_caller};
 use crate::pattern::{Capture, Pattern};
-use crate::{Run, Stop};
+use crate::{Run, Stop, joins};
 
 /// A replacement may call `gsub` again, which takes much of the stack.
 const MAX_NESTED_CALLS: u32 = 8;
@@ -33,7 +33,9 @@ pub(crate) fn open_library(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     library.raw_set("gmatch", strings.bind(lua, Strings::iterate)?)?;
     library.raw_set("gsub", strings.bind(lua, Strings::substitute)?)?;
     library.raw_set("rep", strings.bind(lua, Strings::repeat)?)?;
-    ["dump", "gfind"].into_iter().try_for_each(|name| library.raw_set(name, Value::Nil))?;
+    library.raw_set("gfind", library.raw_get::<Function>("gmatch")?)?;
+    library.raw_set("dump", build_refusal(lua, run, "string.dump")?)?;
+    joins::replace_in_strings(lua, &library, run)?;
     Ok(library)
 }
 
@@ -153,20 +155,15 @@ impl Strings {
             && let Some(found) = pattern.find(&text, start..last_start + 1, &self.run.budget)?
         {
             self.run.budget.spend(MATCH_STEPS)?;
-            self.append(&text[copied..found.start], &mut out)?;
+            self.run.budget.append(&text[copied..found.start], &mut out)?;
             let (whole, captures) = (&text[found.clone()], list_captures(&pattern, found.clone()));
             let values = self.to_values(lua, &text, &captures)?;
             self.append_replacement(lua, &replacement, (whole, values), &mut out)?;
             (count, copied, start) =
                 (count + 1, found.end, found.end + usize::from(found.is_empty()));
         }
-        self.append(&text[copied..], &mut out)?;
+        self.run.budget.append(&text[copied..], &mut out)?;
         Ok((lua.create_string(out)?, count))
-    }
-
-    fn append(&self, bytes: &[u8], out: &mut Vec<u8>) -> mlua::Result<()> {
-        self.run.budget.check_size(out.len() + bytes.len())?;
-        self.run.budget.spend_on_bytes(bytes.len()).map(|()| out.extend_from_slice(bytes))
     }
 
     fn append_replacement(
@@ -185,8 +182,8 @@ impl Strings {
             }
         };
         match chosen {
-            Value::Nil | Value::Boolean(false) => self.append(whole, out),
-            _ => self.append(&to_replacement(lua, &chosen)?.as_bytes(), out),
+            Value::Nil | Value::Boolean(false) => self.run.budget.append(whole, out),
+            _ => self.run.budget.append(&to_replacement(lua, &chosen)?.as_bytes(), out),
         }
     }
 
@@ -198,20 +195,20 @@ impl Strings {
         out: &mut Vec<u8>,
     ) -> mlua::Result<()> {
         while let Some(at) = memchr::memchr(b'%', template) {
-            self.append(&template[..at], out)?;
+            self.run.budget.append(&template[..at], out)?;
             match template.get(at + 1).copied().unwrap_or(0) {
-                b'0' => self.append(whole, out)?,
+                b'0' => self.run.budget.append(whole, out)?,
                 digit @ b'1'..=b'9' => {
                     let capture = captures.get(usize::from(digit - b'1'));
                     let capture =
                         capture.ok_or_else(|| raise_at_caller(lua, "invalid capture index"))?;
-                    self.append(&to_replacement(lua, capture)?.as_bytes(), out)?;
+                    self.run.budget.append(&to_replacement(lua, capture)?.as_bytes(), out)?;
                 }
-                byte => self.append(&[byte], out)?,
+                byte => self.run.budget.append(&[byte], out)?,
             }
             template = template.get(at + 2..).unwrap_or_default();
         }
-        self.append(template, out)
+        self.run.budget.append(template, out)
     }
 
     fn call_nested(&self, call: impl FnOnce() -> mlua::Result<Value>) -> mlua::Result<Value> {

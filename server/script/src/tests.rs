@@ -91,6 +91,9 @@ fn limits_end_a_script_that_tries_to_catch_them() {
         ("table.insert({}, 2^31, 1)", Stop::Steps),
         (&format!("{sparse}}} table.remove(t, 1)"), Stop::Steps),
         (&format!("{sparse}}} table.sort(t, rawequal)"), Stop::Steps),
+        (&format!("{sparse}}} table.foreachi(t, redis.log)"), Stop::Steps),
+        ("local s = ('a'):rep(3e6) table.concat({s, s, s})", Stop::Memory),
+        ("local s = ('a'):rep(3e6) string.format('%s%s%q', s, s, s)", Stop::Memory),
         ("unpack({}, -2^31, 2^31 - 1)", Stop::Steps),
         ("redis.pcall('x')", Stop::Refused("no reply".to_owned())),
     ] {
@@ -131,24 +134,151 @@ fn lack_of_memory_at_any_point_is_a_stop() {
 }
 
 #[test]
-fn more_arguments_than_the_interpreter_has_room_for_are_an_error() {
-    for count in 7980..8005 {
-        let source = format!(
-            "local t = {{}} for i = 1, {count} do t[i] = ':1\\r\\n' end return redis.call(unpack(t))"
-        );
-        assert!(run(&source).is_ok_and(|it| it == ":1\r\n" || it.starts_with("-ERR")), "{count}");
+fn call_with_many_values_works_or_stops_the_script() {
+    for call in ["redis.call(@)", "assert(@)", "string.format('%s', @)"] {
+        for frame in ["return (#)", "return (select(2, pcall(function() return (#) end)))"] {
+            for count in [3900, 7900, 7901].into_iter().chain(7975..8002) {
+                let call = frame.replace('#', &call.replace('@', "unpack(t)"));
+                let list = format!("local t = {{}} for i = 1, {count} do t[i] = ':1\\r\\n' end");
+                match run(&format!("{list} {call}")) {
+                    Ok(reply) => assert!(!reply.contains("ERR") && reply.len() < 12, "{reply}"),
+                    Err(stop) => {
+                        // `assert` needs room for its arguments and for as many results.
+                        let limit = if call.contains("assert") { 3900 } else { 7900 };
+                        assert!(stop == Stop::Values && count > limit, "{call} {count}");
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn what_valkey_has_works_or_stops_the_script() {
+    for works in [
+        "redis.set_repl(redis.REPL_ALL) == nil",
+        "redis.REPL_NONE + redis.REPL_AOF + redis.REPL_SLAVE + redis.REPL_REPLICA == 5",
+        "redis.REDIS_VERSION_NUM >= 0x70000 and server.VALKEY_VERSION_NUM >= 0x70000",
+        "#(redis.REDIS_VERSION .. redis.VALKEY_VERSION .. redis.SERVER_NAME) > 0",
+        "redis.breakpoint() == false and redis.debug(1) == nil",
+        "redis.sha1hex(false) == redis.sha1hex('')",
+        "collectgarbage() == 0 and collectgarbage('count') > 0 and gcinfo() > 0",
+        "table.foreach({a = 1}, function(k, v) return k .. v end) == 'a1'",
+        "table.foreachi({4, 5}, function(i, v) if v == 5 then return i end end) == 2",
+        "string.gfind('ab', '.')() == 'a'",
+    ] {
+        assert_eq!(run(&format!("return {works}")).unwrap(), ":1\r\n", "{works}");
+    }
+    for missing in [
+        "redis.set_repl(redis.REPL_NONE)",
+        "redis.acl_check_cmd('get', 'k')",
+        "loadstring('')",
+        "load(type)",
+        "getfenv()",
+        "setfenv(1, {})",
+        "newproxy()",
+        "string.dump(type)",
+    ] {
+        let result = run(&format!("pcall(function() {missing} end)"));
+        assert!(matches!(result, Err(Stop::Refused(_))), "{missing}: {result:?}");
+    }
+}
+
+#[test]
+fn own_error_with_the_words_of_a_limit_is_no_stop() {
+    for words in ["stack overflow", "not enough memory", "error in error handling"] {
+        for raise in [
+            "error('@')",
+            "error('@', 0)",
+            "assert(false, '@')",
+            "redis.call('x', '-ERR @')",
+            "string.gsub('a', '.', function() error('@') end)",
+        ] {
+            let raise = raise.replace('@', words);
+            let failed = run(&raise).unwrap();
+            assert!(failed.starts_with("-ERR") && failed.contains(words), "{raise}: {failed}");
+            let caught = run(&format!("return select(2, pcall(function() {raise} end))")).unwrap();
+            assert!(caught.starts_with('$') && caught.contains(words), "{raise}: {caught}");
+        }
+    }
+}
+
+/// Each reading of the clock takes 1 µs, so the limit allows 100 of them.
+#[test]
+fn similar_arguments_end_by_the_clock_before_the_script_starts() {
+    thread_local!(static READINGS: Cell<u64> = const { Cell::new(0) });
+    let limits = Limits { clock: Some(|| READINGS.replace(READINGS.get() + 1)), ..LIMITS };
+    for (count, bytes) in [(60_000, 32), (10_000, 300), (200, 20_000)] {
+        let records = Vec::from_iter((0..count).map(|it| format!("{it:<bytes$}")));
+        let arguments = &Vec::from_iter(records.iter().map(String::as_bytes));
+        let script = Script { source: b"return #ARGV", arguments, ..Script::default() };
+        let outcome = Sandbox::default().run_script(&script, limits, Box::new(|_| Ok(Vec::new())));
+        assert_eq!(outcome.reply, Err(Stop::Time), "{count}");
+        assert!(outcome.memory_bytes < count * bytes * 3 / 4 + 16 * count, "{outcome:?}");
+    }
+}
+
+/// Pieces that stay in the interpreter would each be compared with all similar ones.
+#[test]
+fn long_string_is_built_without_pieces() {
+    let build = "local t = {} for i = 1, 1000 do t[i] = i .. ('a'):rep(999) end";
+    let limits = Limits { memory_bytes: 64 << 20, ..LIMITS };
+    let measure = |rest: &str| {
+        let source = format!("{build} {rest}");
+        let script = Script { source: source.as_bytes(), ..Script::default() };
+        let outcome = Sandbox::default().run_script(&script, limits, Box::new(|_| Ok(Vec::new())));
+        assert_eq!(outcome.reply.unwrap(), b"$-1\r\n");
+        outcome.memory_bytes
+    };
+    let join = "local s = table.concat(t)";
+    assert!(measure(join) < measure("") + 1_100_000);
+    for call in ["s:upper()", "s:lower()", "s:reverse()", "s:format()", "('%q'):format(s)"] {
+        assert!(measure(&format!("{join} local r = {call}")) < measure(join) + 1_100_000, "{call}");
+    }
+}
+
+#[test]
+fn replaced_functions_return_and_raise_what_those_of_lua_do() {
+    for call in [
+        "string.format('%5.2f|%-4s|%%|%x|%c|%.2s|%g', 1.256, 'a', 255, 65, 'abc', 1e20, 'more')",
+        "string.format('%q %q %5q', 'a\\0\\r\\n\"\\\\b', 1.5, '')",
+        "string.format('%d %d', 1, 'x')",
+        "string.format('%s %s', 1)",
+        "string.format('%q', {})",
+        "string.format('%y', 1)",
+        "string.format('%100d', 1)",
+        "string.format(12) .. ('aB1'):upper() .. ('aB1'):lower() .. ('aB1'):reverse()",
+        "table.concat({1, 'a', 2.5}, ', ') .. table.concat({}) .. table.concat({1, 2, 3}, 0, 2)",
+        "table.concat({1, 2}, '', 1, 3)",
+        "table.concat({1, {}})",
+        "select('#', assert(1, nil, 3)) .. assert('a')",
+        "assert(nil)",
+        "assert(false, 12)",
+        "assert(false, {})",
+        "assert()",
+        "error('a')",
+        "error(12)",
+        "error('a', 0)",
+        "(function() error('a', 2) end)()",
+        "(function() return error('a') end)()",
+        "select(2, pcall(error, {1}))[1]",
+        "error()",
+    ] {
+        let source =
+            format!("return tostring((select(2, pcall(function()\nreturn ({call}) end))))");
+        let expected: String = Lua::new().load(&source).set_name(CHUNK_NAME).eval().unwrap();
+        let reply = run(&source).unwrap();
+        assert_eq!(reply, format!("${}\r\n{expected}\r\n", expected.len()), "{call}");
     }
 }
 
 #[test]
 fn script_reaches_nothing_outside_and_leaves_nothing() {
-    let names = "io debug package require module load loadstring loadfile dofile getfenv setfenv \
-                 newproxy collectgarbage print";
-    for name in names.split(' ') {
+    for name in "io debug package require module loadfile dofile print".split(' ') {
         assert!(run(&format!("return {name}")).unwrap().contains("nonexistent global"), "{name}");
     }
     assert!(matches!(run("return os.clock()"), Err(Stop::Refused(_))));
-    assert_eq!(run("return ('').dump or string.gfind or table.foreach").unwrap(), "$-1\r\n");
+    assert!(matches!(run("return ('').dump(type)"), Err(Stop::Refused(_))));
     assert!(run("\x1bLuaQ").unwrap().contains("binary chunk"));
     let count = "rawset(_G, 'n', (rawget(_G, 'n') or 0) + 1) return {n, math.random(1e9)}";
     assert_eq!(run(count), run(count));

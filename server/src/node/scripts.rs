@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use coronet_net::ErrorCode;
+use coronet_net::front_end::describe_error;
 use coronet_net::front_end::script::{ScriptHost, describe_script_refusal};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::{
@@ -149,10 +150,8 @@ fn refuse(text: &str) -> ScriptResult {
 }
 
 fn describe_busy() -> String {
-    format!(
-        "ERR {}: long scripts have used up their share of the core: retry later",
-        ErrorCode::Busy
-    )
+    let text = "long scripts have used up their share of the core: retry later";
+    describe_error(ErrorCode::Busy, text)
 }
 
 fn describe_stop(stop: Stop, limits: &Limits) -> String {
@@ -164,6 +163,7 @@ fn describe_stop(stop: Stop, limits: &Limits) -> String {
         }
         Stop::Reply => format!("it exceeds the limit of {} bytes of reply", limits.reply_bytes),
         Stop::Depth => "it exceeds the limit on the depth of calls, patterns or tables".to_owned(),
+        Stop::Values => "it exceeds the limit of about 8000 values in a call".to_owned(),
         Stop::Refused(reason) => reason,
     }
 }

@@ -36,6 +36,12 @@ local t = {3, 1} table.insert(t, 2) table.insert(t, 1, 9) table.sort(t) return {
 return {select('#', unpack(ARGV)), unpack(ARGV, 2)}
 redis.log(redis.LOG_DEBUG, 'x') redis.setresp(2) return {redis.sha1hex('a'), redis.replicate_commands()}
 local t = server.call('TIME') return {#t, type(t[1]), #t[1], t[2] + 0 < 1e6, redis.call('ping')}
+redis.set_repl(redis.REPL_ALL) return {collectgarbage(), redis.REDIS_VERSION_NUM >= 0x70000, redis.sha1hex(false)}
+return {table.foreach({a = 1}, function(k, v) return k .. v end), table.foreachi({4}, math.max), ('ab'):gfind('.')()}
+redis.call('incr', k) error('stack overflow')
+return {select(2, pcall(assert, false, 'not enough memory')), select(2, pcall(error, 12))}
+return string.format('%d %d', 1, 'x')
+return table.concat({1, {}})
 return +
 error('failed')
 error('failed', 0)
