@@ -83,6 +83,7 @@ class Nodes(AbstractContextManager["Nodes"]):
         self.ports = [PORT + 10 * index + 5 for index in range(count)]
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.settings = {"partitions": "16", "memory_memtable": "4MiB", "memory_block_cache": "16MiB"} | settings
+        self.settings["write_allow_volatile_disk"] = "true"
         if count > 1:
             self.settings["cluster_initial_nodes"] = ",".join(f"127.0.0.1:{port - 4}" for port in self.ports)
 

@@ -18,7 +18,7 @@ const HARMLESS: &str = "\
     cluster detach absent --name test; cluster standalone absent; \
     region add west 127.0.0.1:1; region status; region relay; dev add; dev kill 2; dev start 2; \
     keyspace create new; keyspace set new --r 1; keyspace ls; config get; config set log.level info; \
-    debug bundle --out bundle.tar.gz; certs create certs --client ann; certs show certs/ca.crt; \
+    debug bundle --out bundle.tar.gz; debug find-key 0123456789abcdef; certs create certs --client ann; certs show certs/ca.crt; \
     user --file users add ann; user --file users grant ann read; user --file users revoke ann read; \
     user --file users passwd ann; user --file users retire ann; user --file users ls; user --file users rm ann; \
     checkpoint create one; checkpoint ls; checkpoint rm one; \

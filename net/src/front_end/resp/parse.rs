@@ -233,7 +233,8 @@ fn split_line(
             quote @ (b'"' | b'\'') => {
                 let rest = &input[at + 1..line.end];
                 let length = rest.iter().position(|byte| *byte == quote);
-                let length = length.ok_or("unbalanced quotes in request")?;
+                let length =
+                    length.ok_or_else(|| describe_malformed("unbalanced quotes in request"))?;
                 if rest[..length].contains(&b'\\') {
                     return Err(describe_malformed(
                         "escapes in a line are not supported: send an array",
@@ -298,7 +299,8 @@ mod tests {
             (&[b'x'; MAX_LINE_BYTES + 1], "too big"),
         ] {
             let error = parse_command(input).unwrap_err();
-            assert!(error.contains(reason), "{}: {error}", input.escape_ascii());
+            let is_named = error.contains("ERR Protocol error: ") && error.contains(reason);
+            assert!(is_named, "{}: {error}", input.escape_ascii());
         }
     }
 }
