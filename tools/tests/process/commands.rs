@@ -34,6 +34,7 @@ const HARMLESS: &str = "\
 const LOSSES: &str = "\
     truncate carts; keyspace drop carts; keyspace set carts --compaction fifo(max=0); keyspace set carts --lww; \
     keyspace set carts --feed off; keyspace set carts --feed 1MiB; restore backups --overwrite; \
+    import replacement.jsonl; \
     accept-loss; cluster finish; region remove west; prove --data 1MiB";
 /// They serve until they are stopped.
 const ENDLESS: [&str; 2] = ["region relay", "backup follow"];
@@ -64,6 +65,8 @@ impl Site {
         fs::create_dir(site.path().join("tree")).unwrap();
         fs::write(site.path().join("tree/file"), "text").unwrap();
         fs::write(site.path().join("records.jsonl"), r#"{"key":"other","value":"v"}"#).unwrap();
+        let replacement = r#"{"key":"kept/new","value":"v"}"#;
+        fs::write(site.path().join("replacement.jsonl"), replacement).unwrap();
         let lines = "keyspace create carts --feed 8MiB; put kept/new old; backup create backups; \
             put kept/new new; config set write.blind siblings; put kept/two a; put kept/two b";
         for line in lines.split("; ") {
