@@ -10,7 +10,7 @@ use super::progress::{Progress, Total};
 use super::summary::Summary;
 use super::{Store, TreeArgs};
 use crate::common::args::DurabilityArg;
-use crate::common::exit::CliError;
+use crate::common::exit::{CliError, Exit};
 use crate::common::interrupt;
 
 /// Store every file of a tree under PREFIX and its relative path. Links and special files are
@@ -71,10 +71,14 @@ pub async fn load_tree<S: Store>(
     failure.map_or(Ok(summary), Err)
 }
 
-/// Reports an unreadable root as an error; the walk would only skip it.
+/// Reports an unreadable root as an error; the walk would only skip it. An empty one may be a
+/// mount point without its disk, or the output of a program that has failed.
 pub fn ensure_dir_readable(dir: &Path) -> Result<(), CliError> {
-    let listed = std::fs::read_dir(dir);
-    listed.map(drop).map_err(|e| CliError::local(format_args!("cannot read {}", dir.display()), &e))
+    let mut entries = std::fs::read_dir(dir)
+        .map_err(|e| CliError::local(format_args!("cannot read {}", dir.display()), &e))?;
+    entries.next().map(drop).ok_or_else(|| {
+        CliError::new(Exit::Data, format!("{} is empty: check the path", dir.display()))
+    })
 }
 
 struct CompletedWrite {

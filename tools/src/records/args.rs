@@ -10,6 +10,7 @@ use coronet_net::{Quorum, QuorumMode};
 use encoding_rs::Encoding;
 
 use crate::common::args::{DurabilityArg, parse_quorum};
+use crate::common::exit::CliError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
@@ -80,6 +81,9 @@ pub struct ImportArgs {
     /// Import only the keys of Redis that match this pattern, as in 'session:*'.
     #[arg(long = "match", value_name = "PATTERN")]
     pub pattern: Option<String>,
+    /// Accept a node of a Redis cluster, which has only a part of the keys.
+    #[arg(long)]
+    pub one_shard: bool,
     /// Trust this authority for rediss://, instead of those of the system.
     #[arg(long, value_name = "FILE")]
     pub redis_ca: Option<PathBuf>,
@@ -89,9 +93,15 @@ pub struct ImportArgs {
     /// Read the key of --redis-cert from this file, not from the one with the extension .key.
     #[arg(long, value_name = "FILE", requires = "redis_cert")]
     pub redis_cert_key: Option<PathBuf>,
-    /// Leave keys that have a value as they are, instead of replacing them.
+    /// Leave keys that have a value as they are.
     #[arg(long)]
     pub keep_existing: bool,
+    /// Confirm that records replace other values of their keys.
+    #[arg(long)]
+    pub yes: bool,
+    /// Accept a source without records.
+    #[arg(long)]
+    pub allow_empty: bool,
     /// Store only the last of the siblings of a key.
     #[arg(long)]
     pub lww: bool,
@@ -129,6 +139,54 @@ impl ImportArgs {
     pub fn is_read_only(&self) -> bool {
         self.dry_run || self.compare
     }
+
+    pub fn redis_url(&self) -> Option<&str> {
+        self.source.to_str().filter(|source| source.contains("://"))
+    }
+
+    /// False for a pipe. /dev/stdin and /dev/fd can share their position with an earlier reader.
+    pub fn can_read_twice(&self) -> bool {
+        let is_stream = self.source.as_os_str() == "-" || self.source.starts_with("/dev");
+        self.redis_url().is_some() || (!is_stream && self.source.is_file())
+    }
+
+    /// Refuses the options that concern another kind of source.
+    pub fn check_options(&self) -> Result<(), CliError> {
+        let of_csv = [
+            ("--delimiter", self.shared.delimiter.is_some()),
+            ("--columns", !self.columns.is_empty()),
+        ];
+        let of_files = [
+            ("--format", self.shared.format.is_some()),
+            ("--encoding", self.encoding.is_some()),
+            ("--key-column", self.key_column != "key"),
+            ("--value-column", self.value_column != "value"),
+            ("--ignore-columns", !self.ignore_columns.is_empty()),
+        ];
+        let of_redis = [
+            ("--match", self.pattern.is_some()),
+            ("--one-shard", self.one_shard),
+            ("--redis-ca", self.redis_ca.is_some()),
+            ("--redis-cert", self.redis_cert.is_some()),
+        ];
+        if self.redis_url().is_some() {
+            return refuse_options(&[&of_csv[..], &of_files].concat(), "Redis");
+        }
+        refuse_options(&of_redis, "a file")?;
+        if self.shared.find_format(&self.source) == Some(Format::Jsonl) {
+            refuse_options(&of_csv, "JSON Lines")?;
+        }
+        Ok(())
+    }
+}
+
+fn refuse_options(options: &[(&str, bool)], what: &str) -> Result<(), CliError> {
+    match options.iter().find(|(_, is_given)| *is_given) {
+        Some((name, _)) => {
+            Err(CliError::usage(format!("{name} does not apply to {what}: omit it")))
+        }
+        None => Ok(()),
+    }
 }
 
 #[derive(Debug, Args)]
@@ -151,6 +209,17 @@ pub struct ExportArgs {
     pub r: Quorum,
     #[command(flatten)]
     pub shared: SharedArgs,
+}
+
+impl ExportArgs {
+    /// Refuses the options that concern another format.
+    pub fn check_options(&self) -> Result<(), CliError> {
+        if matches!(self.shared.find_format(&self.file), Some(Format::Csv | Format::Tsv)) {
+            return Ok(());
+        }
+        let of_csv = [("--delimiter", self.shared.delimiter.is_some()), ("--plain", self.plain)];
+        refuse_options(&of_csv, "JSON Lines")
+    }
 }
 
 fn parse_delimiter(text: &str) -> Result<u8, &'static str> {

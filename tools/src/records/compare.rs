@@ -45,6 +45,19 @@ impl Comparison<'_> {
         Ok((!stored.is_empty()).then_some("has a further value in the cluster"))
     }
 
+    /// Whether the key has a value that the record lacks, whatever their expiries are.
+    pub async fn has_other_value(
+        &self,
+        record: &Record,
+        options: &RequestOptions,
+    ) -> Result<bool, ClientError> {
+        let reply = self.client.send_raw(&Request::Get { key: &record.key }, options).await?;
+        let contents = || record.values.iter().map(|value| &value.content);
+        Ok(GetReply::decode(&reply.body)?.iter().filter(|stored| !stored.tombstone).any(|stored| {
+            !contents().any(|own| (own.is_typed(), &*own.encode()) == (stored.typed, stored.value))
+        }))
+    }
+
     /// Exports round an expiry to the second.
     fn is_ending(&self, value: &Value) -> bool {
         self.clock.find_ttl(value).is_some_and(|ttl| ttl < Duration::from_secs(1))

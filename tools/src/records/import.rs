@@ -4,7 +4,8 @@ use std::collections::{HashSet, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
-use coronet_net::client::Client;
+use coronet_net::Quorum;
+use coronet_net::client::{Client, ListOptions};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use indicatif::HumanCount;
 use serde::Serialize;
@@ -49,6 +50,10 @@ pub struct Summary {
 }
 
 impl Summary {
+    fn is_empty(&self) -> bool {
+        self.imported + self.kept + self.expired + self.rejected + self.different.unwrap_or(0) == 0
+    }
+
     fn verb(&self) -> &'static str {
         match (self.different, self.dry_run) {
             (Some(_), _) => "matched",
@@ -77,30 +82,37 @@ impl fmt::Display for Summary {
     }
 }
 
-/// Once the import has begun, there is a summary beside any error.
+/// True also if the cluster does not tell.
+pub async fn has_keys(client: &Client, args: &ImportArgs) -> bool {
+    let options = ListOptions::new().request(args.shared.to_options().r(Quorum::MAJORITY));
+    !matches!(client.list_with(b"", options).next().await, Ok(None))
+}
+
+/// Reads the source and writes nothing. Describes the first record that would replace another value.
+pub async fn find_replaced_key(
+    client: &Client,
+    args: &ImportArgs,
+) -> Result<Option<String>, CliError> {
+    let args = ImportArgs { dry_run: true, ..args.clone() };
+    let mut import = Import::new(&args);
+    import.progress.hide_notes();
+    import.run(client, true).await?;
+    match (import.replacement, import.end) {
+        (None, Some(Err(error))) => Err(error),
+        (replacement, _) => Ok(replacement),
+    }
+}
+
+/// Once the import has begun, there is a summary beside any error. If it `is_guarded`, it stops at
+/// the first record that would replace another value.
 pub async fn import_keys(
     client: &Client,
     args: &ImportArgs,
+    is_guarded: bool,
 ) -> Result<(Summary, Result<(), CliError>), CliError> {
-    let rules = KeyspaceRules::fetch(client, &args.shared.to_options()).await?;
-    let store = Store::new(client, args, &rules).await?;
-    let different = args.compare.then_some(0);
-    let summary = Summary { dry_run: args.is_read_only(), different, ..Summary::default() };
-    let progress = Progress::new(summary.verb(), args.shared.quiet);
-    if let Some(ttl) = &rules.ttl {
-        progress.print_note(format!("values without a lifetime get that of the keyspace, {ttl}"));
-    }
-    let (queue, items) = create_queue();
-    let max_value = client.layout().limits().max_value as usize;
-    let source = args.clone();
-    let bar = progress.bar().clone();
-    // Never joined: it may wait for a pipe when the import stops.
-    std::thread::spawn(move || {
-        queue.send(Item::End(read_source(&source, max_value, &queue, &bar)))
-    });
-    let mut import = Import { args, progress, summary, seen: HashSet::new(), end: None };
-    import.store_items(items, &store).await;
-    Ok(import.finish(store.has_written()))
+    let mut import = Import::new(args);
+    let has_written = import.run(client, is_guarded).await?;
+    Ok(import.finish(has_written))
 }
 
 struct Import<'a> {
@@ -111,9 +123,38 @@ struct Import<'a> {
     seen: HashSet<u64>,
     /// Once it is set, only the records in flight are finished.
     end: Option<Result<(), CliError>>,
+    /// What a guarded import has refused to do.
+    replacement: Option<String>,
 }
 
-impl Import<'_> {
+impl<'a> Import<'a> {
+    fn new(args: &'a ImportArgs) -> Self {
+        let different = args.compare.then_some(0);
+        let summary = Summary { dry_run: args.is_read_only(), different, ..Summary::default() };
+        let progress = Progress::new(summary.verb(), args.shared.quiet);
+        Import { args, progress, summary, seen: HashSet::new(), end: None, replacement: None }
+    }
+
+    /// Returns whether anything may be written.
+    async fn run(&mut self, client: &Client, is_guarded: bool) -> Result<bool, CliError> {
+        let rules = KeyspaceRules::fetch(client, &self.args.shared.to_options()).await?;
+        let store = Store::new(client, self.args, &rules, is_guarded).await?;
+        if let Some(ttl) = &rules.ttl {
+            let note = format!("values without a lifetime get that of the keyspace, {ttl}");
+            self.progress.print_note(note);
+        }
+        let (queue, items) = create_queue();
+        let max_value = client.layout().limits().max_value as usize;
+        let source = self.args.clone();
+        let bar = self.progress.bar().clone();
+        // Never joined: it may wait for a pipe when the import stops.
+        std::thread::spawn(move || {
+            queue.send(Item::End(read_source(&source, max_value, &queue, &bar)))
+        });
+        self.store_items(items, &store).await;
+        Ok(store.has_written())
+    }
+
     async fn store_items(&mut self, mut items: Receiver<Item>, store: &Store<'_>) {
         let mut received = Vec::new();
         let mut waiting = VecDeque::new();
@@ -219,6 +260,12 @@ impl Import<'_> {
                 self.summary.rejected += 1;
                 self.progress.print_note(format_args!("{origin}: {cause}"));
             }
+            Err(StoreError::Occupied) => {
+                let loss = format!("{origin} replaces another value of its key");
+                let advice = "add --yes to do it, or --keep-existing";
+                self.stop(CliError::usage(format!("{loss}: {advice}")));
+                self.replacement.get_or_insert(loss);
+            }
             Err(StoreError::Failed(error)) => {
                 self.stop(CliError::new(error.exit, format!("{origin}: {error}")));
             }
@@ -263,6 +310,11 @@ impl Import<'_> {
                 let keys = format_keys(different);
                 Err(CliError::new(Exit::Data, format!("the cluster differs in {keys}: see above")))
             }
+            _ if self.summary.is_empty() && !self.args.allow_empty => Err(CliError::new(
+                Exit::Data,
+                "the source has no records: check the program that has written it, or the \
+                 database and --match; if that is right, add --allow-empty",
+            )),
             _ => Ok(()),
         };
         (self.summary, result)

@@ -8,9 +8,9 @@
 //!   `store` writes each in one request, or lets `compare` check it.
 //! * **Export**: lists the keys, reads them in batches, and appends them to an `output`.
 //!
-//! Invariants: a record replaces its key, so an import can be repeated. Records of one key are
-//! applied in their order. Whatever is not stored is reported. An unfinished export either has no
-//! name or ends within a record.
+//! Invariants: a record replaces its key, so an import can be repeated; a *guarded* import stops
+//! before it replaces another value. Records of one key are applied in their order. Whatever is not
+//! stored is reported. An unfinished export has no name, is empty, or ends within a record.
 
 mod args;
 mod clock;
@@ -35,4 +35,4 @@ mod store;
 
 pub use args::{ExportArgs, ImportArgs};
 pub use export::export_keys;
-pub use import::import_keys;
+pub use import::{find_replaced_key, has_keys, import_keys};

@@ -16,6 +16,8 @@ pub enum Outcome {
 pub enum StoreError {
     /// Concerns only this record.
     Rejected(String),
+    /// A guarded import has found another value.
+    Occupied,
     Failed(CliError),
 }
 

@@ -12,13 +12,18 @@ pub struct Progress {
     verb: &'static str,
     bar: ProgressBar,
     is_quiet: bool,
+    has_notes: bool,
     last_line: Instant,
 }
 
 impl Progress {
     pub fn new(verb: &'static str, is_quiet: bool) -> Progress {
         let bar = if is_quiet { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
-        Progress { verb, bar, is_quiet, last_line: Instant::now() }
+        Progress { verb, bar, is_quiet, has_notes: true, last_line: Instant::now() }
+    }
+
+    pub fn hide_notes(&mut self) {
+        self.has_notes = false;
     }
 
     /// Its position and length give the percentage.
@@ -41,7 +46,9 @@ impl Progress {
     }
 
     pub fn print_note(&self, note: impl Display) {
-        self.bar.suspend(|| eprintln!("coronet: {note}"));
+        if self.has_notes {
+            self.bar.suspend(|| eprintln!("coronet: {note}"));
+        }
     }
 
     pub fn seconds(&self) -> f64 {

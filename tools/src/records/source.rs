@@ -21,17 +21,14 @@ pub fn read_source(
     queue: &Sender,
     bar: &ProgressBar,
 ) -> Result<(), CliError> {
-    if let Some(url) = args.source.to_str().filter(|source| source.contains("://")) {
+    if let Some(url) = args.redis_url() {
         return redis_source::read_records(url, args, max_value, queue, bar);
-    }
-    if args.pattern.is_some() {
-        return Err(CliError::usage("--match selects keys of Redis: filter a file beforehand"));
     }
     let max_bytes = MAX_LINE_FACTOR * max_value.max(1 << 20);
     let mut lines = Lines::new(open_input(args, bar)?, args.encoding, max_bytes)?;
     lines.advance_to_text()?;
     if lines.current().is_empty() {
-        return queue.send_note("the input is empty".into());
+        return Ok(());
     }
     let is_json = match args.shared.find_format(&args.source) {
         Some(format) => format == Format::Jsonl,

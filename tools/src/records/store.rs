@@ -35,6 +35,7 @@ pub struct Store<'a> {
     limits: Limits,
     rules: &'a KeyspaceRules,
     clock: ClusterClock,
+    is_guarded: bool,
     has_written: Cell<bool>,
 }
 
@@ -43,6 +44,7 @@ impl<'a> Store<'a> {
         client: &'a Client,
         args: &'a ImportArgs,
         rules: &'a KeyspaceRules,
+        is_guarded: bool,
     ) -> Result<Self, CliError> {
         Ok(Store {
             client,
@@ -50,6 +52,7 @@ impl<'a> Store<'a> {
             limits: client.layout().limits().to_owned(),
             rules,
             clock: ClusterClock::fetch(client).await?,
+            is_guarded,
             has_written: Cell::new(false),
         })
     }
@@ -78,6 +81,9 @@ impl<'a> Store<'a> {
             record.values.drain(..record.values.len() - 1);
         }
         self.check_limits(&record).map_err(StoreError::Rejected)?;
+        if self.is_guarded && predecessor != Predecessor::Stored {
+            Box::pin(self.refuse_replacement(&record)).await?;
+        }
         record.values.sort_by_key(|value| !value.content.is_typed());
         match &record.values[..] {
             _ if self.args.is_read_only() => Box::pin(self.inspect_key(&record)).await,
@@ -95,12 +101,27 @@ impl<'a> Store<'a> {
         }
     }
 
+    fn compare(&self) -> Comparison<'_> {
+        Comparison { client: self.client, clock: &self.clock, has_ttl: self.rules.ttl.is_some() }
+    }
+
+    async fn refuse_replacement(&self, record: &Record) -> Result<(), StoreError> {
+        match self.compare().has_other_value(record, &self.build_options(Quorum::MAJORITY)).await {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(StoreError::Occupied),
+            Err(error) => {
+                let error = CliError::from(error);
+                let text =
+                    format!("cannot tell if a value is replaced, which --yes allows: {error}");
+                Err(StoreError::Failed(CliError::new(error.exit, text)))
+            }
+        }
+    }
+
     async fn inspect_key(&self, record: &Record) -> Result<Outcome, StoreError> {
         let (client, options) = (self.client, self.build_options(Quorum::MAJORITY));
         if self.args.compare {
-            let has_ttl = self.rules.ttl.is_some();
-            let comparison = Comparison { client, clock: &self.clock, has_ttl };
-            let difference = comparison.find_difference(record, &options).await?;
+            let difference = self.compare().find_difference(record, &options).await?;
             return Ok(difference.map_or(Outcome::Imported, Outcome::Different));
         }
         let is_kept =

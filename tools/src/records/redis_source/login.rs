@@ -44,10 +44,39 @@ fn parse_url(url: &str) -> Result<ConnectionInfo, CliError> {
     })?;
     // Each command of the login adds one timeout to the wait for a silent server.
     let settings = info.redis_settings().clone().set_skip_set_lib_name();
+    let settings = settings.set_db(find_database(url, &info)?);
     Ok(info.set_redis_settings(match std::env::var("REDISCLI_AUTH") {
         Ok(password) if settings.password().is_none() && !password.is_empty() => {
             settings.set_password(password)
         }
         _ => settings,
     }))
+}
+
+/// Refuses the parts of a URL that the client would ignore, and takes `?db=N` as redis-py does.
+fn find_database(url: &str, info: &ConnectionInfo) -> Result<i64, CliError> {
+    let refuse = |cause: &str| {
+        CliError::usage(format!("the URL {cause}: write redis://USER:PASSWORD@HOST:PORT/DB"))
+    };
+    let url = redis::parse_redis_url(url).ok_or_else(|| refuse("is invalid"))?;
+    if url.fragment().is_some() && !matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
+        return Err(refuse("has a #, which is %23 in a password"));
+    }
+    let is_socket = matches!(info.addr(), ConnectionAddr::Unix(_));
+    let has_path = !is_socket && !url.path().trim_matches('/').is_empty();
+    let mut db = has_path.then(|| info.redis_settings().db());
+    for (name, value) in url.query_pairs() {
+        match &*name {
+            "db" => {
+                let number = value.parse().map_err(|_| refuse("has a db that is no number"))?;
+                if *db.get_or_insert(number) != number {
+                    return Err(refuse("names two databases"));
+                }
+            }
+            "protocol" => {}
+            "user" | "pass" if is_socket => {}
+            _ => return Err(refuse("has another parameter than db and protocol")),
+        }
+    }
+    Ok(db.unwrap_or(0))
 }

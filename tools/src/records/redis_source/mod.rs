@@ -18,6 +18,7 @@ use super::queue::{Item, Sender};
 use super::record::{Content, ENTRY_BYTES, Lifetime, NAME_BYTES, Origin, Record, Value, quote};
 use crate::common::exit::CliError;
 use link::Link;
+use server_info::has_all_slots;
 
 const SCAN_COUNT: usize = 1000;
 /// Values are fetched together until they have about this size.
@@ -60,6 +61,9 @@ pub fn read_records(
     let (link, info) = Link::open(client, args.shared.timeout())?;
     let mut source =
         Source { link, max_value, queue, has_field_lifetimes: false, has_memory_usage: false };
+    if info.is_in_cluster() && !args.one_shard {
+        source.refuse_shard()?;
+    }
     source.has_field_lifetimes = source.has_command("HPTTL")?;
     source.has_memory_usage = source.has_command("MEMORY")?;
     info.list_notes(db).into_iter().try_for_each(|note| queue.send_note(note))?;
@@ -128,6 +132,17 @@ struct Source<'a> {
 impl Source<'_> {
     fn query(&mut self, commands: &Pipeline) -> Result<Replies, CliError> {
         Ok(Replies(self.link.query(commands)?.into_iter()))
+    }
+
+    fn refuse_shard(&mut self) -> Result<(), CliError> {
+        let nodes = self.query(pipe().cmd("CLUSTER").arg("NODES"))?.take::<String>();
+        if nodes.is_ok_and(|nodes| has_all_slots(&nodes)) {
+            return Ok(());
+        }
+        Err(CliError::usage(
+            "this node of a Redis cluster has only a part of its keys: import each primary of \
+             CLUSTER NODES with --one-shard",
+        ))
     }
 
     fn scan_keys(&mut self, cursor: u64, pattern: &str) -> Result<(u64, Vec<Vec<u8>>), CliError> {

@@ -10,6 +10,8 @@ pub struct ServerInfo {
     text: Option<String>,
     /// By HELLO, which every user may send.
     has_replica_role: bool,
+    /// By HELLO, too.
+    has_cluster_mode: bool,
 }
 
 impl ServerInfo {
@@ -17,10 +19,14 @@ impl ServerInfo {
     pub fn from_replies(replies: &[Value]) -> ServerInfo {
         let to_text = |reply: &Value| String::from_redis_value_ref(reply).ok();
         let has_text = |reply, text: &str| to_text(reply).is_some_and(|found| found == text);
-        let mut hello = replies.get(1).and_then(Value::as_map_iter).into_iter().flatten();
+        let has_pair = |name, value| {
+            let mut hello = replies.get(1).and_then(Value::as_map_iter).into_iter().flatten();
+            hello.any(|it| has_text(it.0, name) && has_text(it.1, value))
+        };
         ServerInfo {
             text: replies.first().and_then(to_text),
-            has_replica_role: hello.any(|it| has_text(it.0, "role") && has_text(it.1, "replica")),
+            has_replica_role: has_pair("role", "replica"),
+            has_cluster_mode: has_pair("mode", "cluster"),
         }
     }
 
@@ -37,7 +43,7 @@ impl ServerInfo {
     }
 
     pub fn is_in_cluster(&self) -> bool {
-        self.find("cluster_enabled") == Some("1")
+        self.has_cluster_mode || self.find("cluster_enabled") == Some("1")
     }
 
     pub fn check_primary(&self) -> Result<(), &'static str> {
@@ -81,14 +87,7 @@ impl ServerInfo {
     /// Names the keys that a SCAN of this database does not see.
     pub fn list_notes(&self, db: i64) -> Vec<String> {
         let notes = [
-            (
-                self.text.is_none(),
-                "Redis refuses INFO: it may have keys in other databases or on other nodes",
-            ),
-            (
-                self.is_in_cluster(),
-                "this is one node of a Redis cluster: import each of its primaries",
-            ),
+            (self.text.is_none(), "Redis refuses INFO: it may have keys in other databases"),
             (self.is_replica(), "this is a replica: it may lack the latest writes of its primary"),
         ];
         let notes = notes.into_iter().filter(|note| note.0).map(|note| note.1.to_owned());
@@ -96,4 +95,13 @@ impl ServerInfo {
         let describe = |db| format!("database {db} has keys, too: end the URL with /{db} for them");
         notes.chain(others.map(describe)).collect()
     }
+}
+
+/// Whether the node that has sent this reply to CLUSTER NODES, or its primary, has all slots.
+pub fn has_all_slots(nodes: &str) -> bool {
+    // The fields are id, address, flags, primary, four of the link, and the ranges of slots.
+    let lines: Vec<Vec<_>> = nodes.lines().map(|line| line.split(' ').collect()).collect();
+    let own = lines.iter().find(|line| line.len() > 3 && line[2].contains("myself"));
+    let primary = own.map(|own| if own[3] == "-" { own[0] } else { own[3] });
+    lines.iter().any(|line| Some(line[0]) == primary && line.get(8..) == Some(&["0-16383"]))
 }

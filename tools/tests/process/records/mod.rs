@@ -4,6 +4,7 @@ mod clusters;
 mod cost;
 mod files;
 mod moving;
+mod refusals;
 mod sources;
 mod valkey;
 
@@ -32,8 +33,13 @@ const SAMPLES: &str = r#"{"key":"/wA=","value":"+/8=","encoding":"base64","key_e
 {"key":"zero","value":0,"type":"counter"}
 "#;
 
-/// Checks the exit code, and returns all that the command has printed.
+/// May replace values.
 fn import(addr: &str, flags: &str, input: impl AsRef<[u8]>, code: i32) -> String {
+    import_as_given(addr, &format!("{flags} --yes"), input, code)
+}
+
+/// Checks the exit code, and returns all that the command has printed.
+fn import_as_given(addr: &str, flags: &str, input: impl AsRef<[u8]>, code: i32) -> String {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(input.as_ref()).unwrap();
     file.rewind().unwrap();

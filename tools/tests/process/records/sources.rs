@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
-use super::valkey::{run_commands, start_valkey};
+use super::valkey::{run_commands, start_valkey, wait_for_info};
 use super::{assert_contains, import, start_import, wait_for_exit};
 use crate::cluster::wait_until;
 use crate::support::find_free_addresses;
@@ -36,12 +36,6 @@ fn listen() -> (TcpListener, String) {
     let listener = TcpListener::bind(&addr).unwrap();
     listener.set_nonblocking(true).unwrap();
     (listener, format!("redis://:secret@{addr}"))
-}
-
-fn wait_for_info(connection: &mut redis::Connection, line: &str, part: &str) {
-    let mut command = redis::Cmd::new();
-    command.arg(split_words(line));
-    wait_until(part, || command.query::<String>(connection).is_ok_and(|it| it.contains(part)));
 }
 
 #[test]

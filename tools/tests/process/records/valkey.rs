@@ -41,6 +41,12 @@ pub fn run_commands(connection: &mut redis::Connection, lines: &str) {
     }
 }
 
+pub fn wait_for_info(connection: &mut redis::Connection, line: &str, part: &str) {
+    let mut command = redis::Cmd::new();
+    command.arg(split_words(line));
+    wait_until(part, || command.query::<String>(connection).is_ok_and(|it| it.contains(part)));
+}
+
 #[test]
 fn binary_hash_arrives_from_a_server_without_the_newer_commands() {
     let (scratch, node) = start_node();
