@@ -121,6 +121,20 @@ pub fn check_manifest_version(bytes: &[u8]) -> Option<Finding> {
 pub fn check_manifest(
     bytes: &[u8],
     number: Option<u64>,
+    visit: impl FnMut(ManifestItem<'_>),
+) -> ManifestReport {
+    check_records(bytes, number, VersionEdit::decode, visit)
+}
+
+/// Like [`check_manifest`], but verifies only the checksum of the sums.
+pub fn skim_manifest(bytes: &[u8]) -> ManifestReport {
+    check_records(bytes, None, VersionEdit::decode_without_sums, |_| {})
+}
+
+fn check_records(
+    bytes: &[u8],
+    number: Option<u64>,
+    decode: fn(&[u8]) -> Result<VersionEdit, usize>,
     mut visit: impl FnMut(ManifestItem<'_>),
 ) -> ManifestReport {
     let mut report = ManifestReport::default();
@@ -140,7 +154,7 @@ pub fn check_manifest(
     let mut state = ManifestState::default();
     let mut at = PAGE_BYTES;
     while let Some(payload) = read_record(bytes, at, uid, Some(report.records)) {
-        match VersionEdit::decode(payload) {
+        match decode(payload) {
             Ok(edit) => {
                 visit_edit(at as u64, &edit, &mut visit);
                 if let Err(what) = state.apply(&edit) {

@@ -4,6 +4,7 @@
 //! report. Damage does not end the check: everything that can be read is read.
 
 mod blob;
+mod checksums;
 mod engine_dir;
 mod manifest;
 mod table;
@@ -12,8 +13,11 @@ mod wal;
 
 pub use crate::blob::{BlobHandle, build_blob_path};
 pub use blob::{BlobReport, check_blob_file};
+pub use checksums::ChecksumScan;
 pub use engine_dir::{EngineFile, check_segment_order};
-pub use manifest::{ManifestItem, ManifestReport, check_manifest, check_manifest_version};
+pub use manifest::{
+    ManifestItem, ManifestReport, check_manifest, check_manifest_version, skim_manifest,
+};
 pub use table::{BlockReport, TableReport, check_table};
 pub use version::check_file_version;
 pub use wal::{WalContent, WalItem, WalReport, check_segment, check_segment_contents};

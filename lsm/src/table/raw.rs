@@ -89,6 +89,11 @@ pub(crate) fn decode_metadata(bytes: &[u8]) -> Result<TableMetadata, (u64, Strin
     Ok(decode_blocks(&layout, file))
 }
 
+/// Whether `tail`, the end of a file of `file_bytes`, ends with an intact footer.
+pub(crate) fn has_valid_footer(tail: &[u8], file_bytes: u64) -> bool {
+    tail.last_chunk::<PAGE_BYTES>().is_some_and(|page| Footer::decode(page, file_bytes).is_ok())
+}
+
 /// The version in an intact footer of another release, and the one that this release reads.
 pub(crate) fn find_other_version(bytes: &[u8]) -> Option<(u32, u32)> {
     match Footer::decode(bytes.last_chunk::<PAGE_BYTES>()?, bytes.len() as u64) {

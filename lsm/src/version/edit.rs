@@ -93,6 +93,15 @@ impl VersionEdit {
 
     /// Decodes an edit; the error is the offset of the item that cannot be decoded.
     pub fn decode(bytes: &[u8]) -> Result<VersionEdit, usize> {
+        Self::decode_items(bytes, true)
+    }
+
+    /// The sums are most of a manifest: 2 MiB for 1024 partitions.
+    pub fn decode_without_sums(bytes: &[u8]) -> Result<VersionEdit, usize> {
+        Self::decode_items(bytes, false)
+    }
+
+    fn decode_items(bytes: &[u8], needs_sums: bool) -> Result<VersionEdit, usize> {
         let mut edit = VersionEdit::default();
         let mut reader = Reader { bytes, at: 0, keyspace: KeyspaceId::DEFAULT };
         let mut is_complete = false;
@@ -101,7 +110,11 @@ impl VersionEdit {
             if is_complete {
                 return Err(start);
             }
-            is_complete = reader.read_item(&mut edit).ok_or(start)?;
+            if bytes[start] == TAG_SUMS && !needs_sums {
+                reader.skip_sums().ok_or(start)?;
+            } else {
+                is_complete = reader.read_item(&mut edit).ok_or(start)?;
+            }
         }
         if is_complete { Ok(edit) } else { Err(bytes.len()) }
     }
@@ -321,6 +334,13 @@ impl Reader<'_> {
             }
         }
         Some(())
+    }
+
+    /// Begins at the tag, which the group and a bit for each stored slot follow.
+    fn skip_sums(&mut self) -> Option<()> {
+        self.take(1 + 2)?;
+        let slots: u32 = self.take(SLOTS / 8)?.iter().map(|changed| changed.count_ones()).sum();
+        self.take(slots as usize * 8).map(drop)
     }
 
     fn read_level(&mut self) -> Option<u8> {

@@ -75,6 +75,9 @@ pub(super) struct StoredCatalog {
     /// Identifies a detached copy, whose nodes have the ids of the original's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detached_as: Option<u64>,
+    /// Older releases have copied files without verifying them, so no later backup reuses those.
+    #[serde(default)]
+    pub is_verified: bool,
 }
 
 impl StoredCatalog {
@@ -120,7 +123,7 @@ pub struct NodeCopy {
 pub struct StoredFile {
     pub name: String,
     pub bytes: u64,
-    /// Identifies an SSTable or a blob file; 0 for files that change.
+    /// Identifies an SSTable or a blob file; 0 for files that change, and for suspect ones.
     pub checksum: u128,
     pub chunks: Vec<ChunkId>,
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use coronet_net::ErrorCode;
 use coronet_net::client::ClientError;
 use coronet_net::codec::{AdminRequest, KeyspaceInfo, Request, StatsReply, TopologyReply};
 use coronet_net::report::{MemberStatus, NodeStatus};
@@ -103,14 +104,26 @@ async fn try_checkpoints(
     let name = format!("{prefix}{}", transport.wall_micros());
     let creations = members.iter().map(async |member| {
         let created = send_command(transport, member, AdminRequest::Checkpoint { name: &name });
-        let action = format!("cannot create a checkpoint on {}", member.address);
-        created.await.map(drop).map_err(|source| BackupError::Request { action, source })
+        created.await.map(drop).map_err(|source| describe_failed_checkpoint(member, source))
     });
     join_all(creations).await.into_iter().collect::<Result<()>>()?;
     let after = Survey::take(transport, &members).await;
     match before.find_disturbance(&after, transport.now() - started_at) {
         Some(reason) => Err(BackupError::Unsettled(reason)),
         None => Ok(ClusterCheckpoint { name, survey: before }),
+    }
+}
+
+fn describe_failed_checkpoint(member: &MemberStatus, source: ClientError) -> BackupError {
+    let address = member.address.clone();
+    match source {
+        ClientError::Server { code: ErrorCode::Internal, text, .. } => {
+            BackupError::NoCheckpoint { address, text }
+        }
+        source => {
+            let action = format!("cannot create a checkpoint on {address}");
+            BackupError::Request { action, source }
+        }
     }
 }
 

@@ -11,6 +11,10 @@ use super::{BackupError, Result};
 /// Keys are derived without stretching, so a short password could be guessed.
 const MIN_SECRET_BYTES: usize = 32;
 
+/// Tag and nonce of AES-256-GCM.
+const ENCRYPTED_SEAL_BYTES: usize = 16 + NONCE_LEN;
+const PLAIN_SEAL_BYTES: usize = 8;
+
 pub struct Cipher {
     /// With a secret, the name of a chunk does not confirm a guess of its content.
     naming_key: hmac::Key,
@@ -39,6 +43,11 @@ impl Cipher {
         ChunkId(u128::from_be_bytes(std::array::from_fn(|at| tag.as_ref()[at])))
     }
 
+    /// What [`Self::seal_file`] appends.
+    pub fn seal_bytes(&self) -> usize {
+        if self.encryption_key.is_some() { ENCRYPTED_SEAL_BYTES } else { PLAIN_SEAL_BYTES }
+    }
+
     /// The seal covers `path`, so that one file cannot pass for another.
     pub fn seal_file(&self, path: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>> {
         if let Some(key) = &self.encryption_key {
@@ -65,7 +74,7 @@ impl Cipher {
     }
 }
 
-fn compute_checksum(path: &str, content: &[u8]) -> [u8; 8] {
+fn compute_checksum(path: &str, content: &[u8]) -> [u8; PLAIN_SEAL_BYTES] {
     xxh3_64_with_seed(content, xxh3_64(path.as_bytes())).to_le_bytes()
 }
 
@@ -78,6 +87,7 @@ mod tests {
         for secret in [None, Some(&[7; 32][..])] {
             let cipher = Cipher::new("id", secret).unwrap();
             let sealed = cipher.seal_file("a", b"content".to_vec()).unwrap();
+            assert_eq!(sealed.len(), 7 + cipher.seal_bytes());
             assert_eq!(sealed.starts_with(b"content"), secret.is_none());
             assert_eq!(cipher.unseal_file("a", sealed.clone()).unwrap(), b"content");
             assert_eq!(cipher.unseal_file("b", sealed.clone()), None);

@@ -6,6 +6,7 @@ use coronet_net::client::ClientError;
 use coronet_net::codec::DecodeError;
 use thiserror::Error;
 
+use super::engine_check::FileDamage;
 use super::repository::{FORMAT_VERSION, HEADER_PATH};
 use super::store_failure::{StoreFailure, describe_error, suggest_fix};
 
@@ -38,6 +39,23 @@ pub enum BackupError {
     Damaged(String),
     #[error("cannot read the copy of node {node}: {reason}; to skip it, use --without-node")]
     DamagedCopy { node: String, reason: String },
+    #[error(
+        "no backup is created: {} of core {core} on node {address} is damaged: {}; {}",
+        .damage.file,
+        .damage.what,
+        advise_on_node_damage(.address, .damage)
+    )]
+    DamagedNode { address: String, core: u16, damage: FileDamage },
+    #[error(
+        "cannot create a checkpoint on {address}: {text}; check that node's disk and log (see \
+         docs/operating/DAMAGE.md), then repeat the backup"
+    )]
+    NoCheckpoint { address: String, text: String },
+    #[error(
+        "nothing is removed, because no remaining backup can be restored; first create one with \
+         `coronet backup create --full`: {0}"
+    )]
+    NoSurvivor(String),
     #[error("the backup has an object that cannot be read: {0}; restore another backup")]
     Object(#[from] coronet_ring::ObjectError),
     #[error("keyspace {0} has no change log: omit --until, or select others with --only")]
@@ -116,8 +134,22 @@ fn describe_format(found: u32) -> String {
 fn advise_on_damage(path: &str) -> &'static str {
     match path {
         HEADER_PATH => "restore it from a copy, because the repository's keys depend on its id",
+        _ if path.starts_with("chunks/") => "create a backup with --full, which shares no chunk",
         _ => "delete it from the repository, then create a new backup",
     }
+}
+
+fn advise_on_node_damage(address: &str, damage: &FileDamage) -> String {
+    let repair = match damage.is_in_immutable_file() {
+        true => format!(
+            "run `coronet --addr {address} scrub --now --wait`, which lets the other replicas \
+             rebuild the keys, and repeat the backup"
+        ),
+        false => "the node may not start again, so replace its disk; first save keys that have no \
+                  other replica with `coronet export`"
+            .to_owned(),
+    };
+    format!("{repair} (see docs/operating/DAMAGE.md); in a cluster, --allow-missing skips the node")
 }
 
 impl From<DecodeError> for BackupError {

@@ -2,8 +2,9 @@
 //!
 //! A backup is physical. All nodes take a checkpoint ([`checkpoints`]), and their files are copied
 //! in *chunks* of 1 MiB ([`create`]) to a [`repository`]. Chunks are named by their content and
-//! shared between backups. The [`catalog`] is written last, and makes the backup exist. Afterwards
-//! the change feed can be appended to the backup's [`change_log`].
+//! shared between backups. The checksums of the files are verified on the way (`engine_check`).
+//! The [`catalog`] is written last, and makes the backup exist. Afterwards the change feed can be
+//! appended to the backup's [`change_log`].
 //!
 //! A restore is logical. It scans the engines where they are, through a cache and without a local
 //! copy, and merges the copies of each key ([`reader`]). It reads the key in the target, and writes
@@ -16,8 +17,9 @@
 //! Limits: a reader holds the unflushed WAL of one core of each node, its cache, and a slice of the
 //! change log of the same size as the cache.
 //!
-//! Invariants: a catalog refers only to durable chunks. Chunks are added or deleted only under the
-//! [`lock`]. A restore supersedes no write that it has not read, and never deletes a key.
+//! Invariants: a catalog refers only to durable chunks, and to verified files. Chunks are added or
+//! deleted only under the [`lock`]. A restore supersedes no write that it has not read, and never
+//! deletes a key.
 
 pub mod catalog;
 pub mod change_log;
@@ -26,6 +28,7 @@ mod chunk_cache;
 mod cipher;
 mod clutter;
 pub mod create;
+mod engine_check;
 mod error;
 pub mod follow;
 pub mod keyspaces;
@@ -37,6 +40,7 @@ pub mod repository;
 pub mod restore;
 mod restore_clock;
 mod restore_key;
+mod retention;
 mod store;
 mod store_failure;
 mod stored_env;
@@ -45,8 +49,10 @@ mod tests;
 mod transport;
 pub mod verify;
 
+pub use engine_check::FileDamage;
 pub use error::{BackupError, Result};
 pub use repository::{Location, Repository};
+pub use retention::ObjectLock;
 pub use store::RetryPolicy;
 pub use store_failure::StoreFailure;
 pub use transport::{Destination, Transport};

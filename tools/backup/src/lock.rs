@@ -116,7 +116,7 @@ impl Lock<'_> {
     }
 
     async fn renew(&self) -> Result<()> {
-        match self.repository.store().touch_file(&self.path).await {
+        match self.repository.store().renew_file(&self.path, Vec::new()).await {
             Err(error) if StoreFailure::of(&error) != StoreFailure::Temporary => {
                 let suffix = format!(".{}", self.files.borrow().len());
                 self.add_file(&suffix).await

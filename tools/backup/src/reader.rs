@@ -158,7 +158,7 @@ fn describe_engine_error(error: &coronet_lsm::Error) -> String {
     format!("{path} has format version {found}, this release reads version {supported}; {advice}")
 }
 
-fn blame_node(node: &NodeCopy, error: impl Display) -> BackupError {
+pub(super) fn blame_node(node: &NodeCopy, error: impl Display) -> BackupError {
     BackupError::DamagedCopy { node: node.id.clone(), reason: error.to_string() }
 }
 

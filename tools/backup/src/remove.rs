@@ -1,9 +1,16 @@
 //! Removes backups, and the files that no remaining backup uses.
 
+use std::cell::Cell;
+
 use super::catalog::Catalog;
 use super::change_log::format_log_dir;
+use super::reader::BackupReader;
 use super::repository::{format_catalog_path, format_chunk_path};
+use super::verify::verify_backup;
 use super::{BackupError, Repository, Result};
+
+/// The memory of a verification, as that of a restore by default.
+const VERIFY_BYTES: u64 = 512 << 20;
 
 /// The names of all backups before the newest `count` that lack no node. `catalogs` are sorted
 /// from old to new.
@@ -19,20 +26,46 @@ pub fn select_old_backups(catalogs: &[Catalog], count: usize) -> Vec<String> {
     old
 }
 
+/// The backups that remain without `names`, the newest first. Fails if a name is unknown.
+pub async fn list_survivors(repository: &Repository, names: &[String]) -> Result<Vec<Catalog>> {
+    let known = repository.list_backup_names().await?;
+    if let Some(name) = names.iter().find(|name| !known.contains(name)) {
+        return Err(BackupError::Unknown(format!("backup {name}")));
+    }
+    let mut survivors = Vec::new();
+    for name in known.iter().filter(|name| !names.contains(name)) {
+        survivors.push(repository.read_catalog(name).await?);
+    }
+    survivors.sort_by_key(|catalog| std::cmp::Reverse(catalog.started_micros));
+    Ok(survivors)
+}
+
+/// Verifies backups until one can be restored. Returns why the ones before it cannot; fails if none
+/// can. Counts the keys that it reads in `keys`.
+pub async fn find_restorable(
+    repository: &Repository,
+    catalogs: Vec<Catalog>,
+    keys: &Cell<u64>,
+) -> Result<Vec<String>> {
+    let mut failures = Vec::new();
+    for catalog in catalogs {
+        let name = catalog.name.clone();
+        match verify_backup(BackupReader::new(repository, catalog, VERIFY_BYTES)?, keys).await {
+            Ok(()) => return Ok(failures),
+            Err(error @ BackupError::Store(_)) => return Err(error),
+            Err(error) => failures.push(format!("backup {name}: {error}")),
+        }
+    }
+    let first = failures.into_iter().next();
+    Err(BackupError::NoSurvivor(first.unwrap_or("no backup with all nodes remains".to_owned())))
+}
+
 /// Returns the number of deleted chunks. The caller holds the lock of the repository. Catalogs go
 /// first, so that an interruption leaves no backup without its chunks.
 ///
 /// Deletes nothing unless it can read the catalogs and lists of files of all remaining backups.
 pub async fn remove_backups(repository: &Repository, names: &[String]) -> Result<usize> {
-    let known = repository.list_backup_names().await?;
-    if let Some(name) = names.iter().find(|name| !known.contains(name)) {
-        return Err(BackupError::Unknown(format!("backup {name}")));
-    }
-    let (removed, kept): (Vec<_>, Vec<_>) = known.iter().partition(|name| names.contains(name));
-    let mut remaining = Vec::new();
-    for name in kept {
-        remaining.push(repository.read_catalog(name).await?);
-    }
+    let remaining = list_survivors(repository, names).await?;
     let mut unused = repository.list_chunks().await?;
     for catalog in &remaining {
         for list in catalog.nodes.iter().flat_map(|node| &node.engines) {
@@ -47,10 +80,10 @@ pub async fn remove_backups(repository: &Repository, names: &[String]) -> Result
             }
         }
     }
-    let catalogs = removed.into_iter().map(|name| format_catalog_path(name).into());
+    let catalogs = names.iter().map(|name| format_catalog_path(name).into());
     repository.delete_files(catalogs.collect()).await?;
     delete_unused_logs(repository, &remaining).await?;
-    let paths = unused.iter().map(|chunk| format_chunk_path(*chunk).into());
+    let paths = unused.keys().map(|chunk| format_chunk_path(*chunk).into());
     repository.delete_files(paths.collect()).await?;
     Ok(unused.len())
 }

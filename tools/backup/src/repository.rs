@@ -1,6 +1,6 @@
 //! The repository: sealed files in a directory or under a prefix of an S3 bucket.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coronet_net::codec::is_valid_checkpoint_name;
@@ -158,10 +158,15 @@ impl Repository {
         self.read_file(&format_chunk_path(id)).await
     }
 
-    pub(super) async fn list_chunks(&self) -> Result<BTreeSet<ChunkId>> {
+    pub(super) fn seal_bytes(&self) -> usize {
+        self.cipher.seal_bytes()
+    }
+
+    /// With the size of each file, which includes the seal.
+    pub(super) async fn list_chunks(&self) -> Result<BTreeMap<ChunkId, u64>> {
         let select = |file: ObjectMeta| {
             let id = ChunkId::try_from(to_file_name(&file)).ok()?;
-            (file.location.as_ref() == format_chunk_path(id)).then_some(id)
+            (file.location.as_ref() == format_chunk_path(id)).then_some((id, file.size))
         };
         let chunks = self.store.list_files(&"chunks".into(), usize::MAX, select).await?;
         Ok(chunks.into_iter().collect())

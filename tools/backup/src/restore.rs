@@ -27,7 +27,7 @@ pub struct RestoreOptions {
     pub prefix: Vec<u8>,
     /// The keyspace that receives all keys, in place of their own.
     pub into: Option<String>,
-    /// Supersedes other values and deletions in the target.
+    /// Supersedes other values in the target.
     pub overwrite: bool,
     /// 0 means no limit.
     pub bytes_per_second: u64,
@@ -39,7 +39,7 @@ pub struct RestoreProgress {
     pub restored: Cell<u64>,
     /// The target had the values of the backup.
     pub equal: Cell<u64>,
-    /// The target has other values or a deletion.
+    /// The target has other values.
     pub kept: Cell<u64>,
     /// Skipped, because key or value exceeds the target's limits.
     pub too_large: Cell<u64>,

@@ -140,14 +140,15 @@ impl KeyRestore<'_> {
     fn choose_outcome(&self, present: &GetReply<'_>) -> KeyOutcome {
         let count = present.iter().count();
         let is_subset = count > 0 && self.value.has_all_of(present, self.clock.is_some());
-        let entries = count_entries(present.context());
         // An interrupted restore looks like the deletion of one sibling. Restoring that sibling
         // does less harm than losing a saved one.
         let lacks_parts = is_subset && self.value.parts.len() > 1;
-        let is_unknown = entries == 0 || (count == 0 && seeded(Bug::RestoreIgnoresTombstone));
+        // A deletion counts like a lost key, which it resembles once its tombstone is collected.
+        let is_absent = count == 0
+            && !(seeded(Bug::RestoreSkipsDeletedKey) && count_entries(present.context()) > 0);
         if is_subset && count == self.value.siblings.len() {
             KeyOutcome::Equal
-        } else if is_unknown || lacks_parts || self.overwrite {
+        } else if is_absent || lacks_parts || self.overwrite {
             KeyOutcome::Restored
         } else {
             KeyOutcome::Kept

@@ -83,9 +83,17 @@ impl Store {
         }
     }
 
-    /// Writes an empty file. Succeeds only if that renews its time of modification.
-    pub async fn touch_file(&self, path: &str) -> Result<()> {
-        self.put(path, &Vec::new().into(), PutMode::Overwrite).await
+    /// Writes a file again. Succeeds only if that renews its time of modification.
+    pub async fn renew_file(&self, path: &str, bytes: Vec<u8>) -> Result<()> {
+        self.put(path, &bytes.into(), PutMode::Overwrite).await
+    }
+
+    /// Repeats an idempotent request that `object_store` lacks.
+    pub async fn send<T, F>(&self, request: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        self.retry(|timeout| with_timeout(timeout, request())).await
     }
 
     async fn put(&self, path: &str, payload: &PutPayload, mode: PutMode) -> Result<()> {

@@ -187,8 +187,8 @@ crate::named_enum! {
         OutageEndsBackup = "outage-ends-backup",
         /// A restore takes the copy of one node instead of merging all.
         RestoreReadsOneCopy = "restore-reads-one-copy",
-        /// A restore takes a key that was just deleted for an unknown one.
-        RestoreIgnoresTombstone = "restore-ignores-tombstone",
+        /// A restore leaves out a deleted key until its tombstone is collected.
+        RestoreSkipsDeletedKey = "restore-skips-deleted-key",
         /// A restore writes dots that the cluster has already superseded.
         RestoreKeepsDots = "restore-keeps-dots",
         /// A region collects tombstones without waiting for the other regions.

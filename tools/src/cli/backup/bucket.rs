@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coronet_backup::StoreFailure;
+use coronet_backup::{ObjectLock, StoreFailure};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+use object_store::{ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
 
 use crate::common::exit::{CliError, Exit};
 
@@ -25,8 +25,10 @@ const CREDENTIAL_SOURCES: [&[&str]; 4] = [
 ];
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// `path` is `BUCKET/PREFIX`.
-pub async fn open_bucket(path: &str) -> Result<Arc<dyn ObjectStore>, CliError> {
+/// `path` is `BUCKET/PREFIX`. Only signed requests reach Object Lock.
+pub async fn open_bucket(
+    path: &str,
+) -> Result<(Arc<dyn ObjectStore>, Option<ObjectLock>), CliError> {
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     check_characters("the bucket name", bucket)?;
     check_variables()?;
@@ -36,36 +38,45 @@ pub async fn open_bucket(path: &str) -> Result<Arc<dyn ObjectStore>, CliError> {
     let retry_timeout = Duration::from_secs(5);
     let retry = RetryConfig { max_retries: 3, retry_timeout, ..RetryConfig::default() };
     let timeout = read_variable("AWS_TIMEOUT").unwrap_or("15m".into());
-    let builder = read_settings()
+    let (builder, client_options) = read_settings();
+    let builder = builder
         .with_bucket_name(bucket)
         .with_retry(retry)
         .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout);
     let store = builder.build();
     let store =
         store.map_err(|error| CliError::usage(format!("{error}; check AWS_* variables")))?;
+    let mut object_lock = None;
     if is_signed {
         check_credentials(&store, source).await?;
+        object_lock = Some(ObjectLock::new(store.clone(), prefix.into(), &client_options)?);
     }
-    Ok(Arc::new(PrefixStore::new(store, prefix)))
+    Ok((Arc::new(PrefixStore::new(store, prefix)), object_lock))
 }
 
 /// Like `AmazonS3Builder::from_env`, but an empty variable counts as unset, and uploads have the
-/// checksum that Object Lock requires.
-fn read_settings() -> AmazonS3Builder {
+/// checksum that Object Lock requires. Also returns the settings of HTTP on their own.
+fn read_settings() -> (AmazonS3Builder, ClientOptions) {
+    let mut client_options = ClientOptions::new();
     let mut builder = AmazonS3Builder::new();
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for name in names.filter(|name| name.starts_with("AWS_")) {
         match (name.to_ascii_lowercase().parse(), read_variable(&name)) {
             (Ok(AmazonS3ConfigKey::Checksum), Some(value))
                 if value.eq_ignore_ascii_case("none") => {}
-            (Ok(key), Some(value)) => builder = builder.with_config(key, value),
+            (Ok(key), Some(value)) => {
+                if let AmazonS3ConfigKey::Client(key) = key {
+                    client_options = client_options.with_config(key, &value);
+                }
+                builder = builder.with_config(key, value);
+            }
             _ => {}
         }
     }
-    match read_variable("AWS_CHECKSUM_ALGORITHM") {
-        Some(_) => builder,
-        None => builder.with_checksum_algorithm(Checksum::SHA256),
+    if read_variable("AWS_CHECKSUM_ALGORITHM").is_none() {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
+    (builder, client_options)
 }
 
 /// `None` for the role of the machine, which must not silently stand in for half of a set.

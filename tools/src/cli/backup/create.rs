@@ -32,7 +32,7 @@ pub struct CreateArgs {
     /// acknowledged are still included.
     #[arg(long, value_name = "NODES", default_value_t = 0)]
     allow_missing: usize,
-    /// Read all files again; chunks that the repository has are still shared.
+    /// Read and write all files again, which replaces damaged chunks in the repository.
     #[arg(long)]
     full: bool,
     /// Use the repository although its last backup is of another cluster.
@@ -46,7 +46,7 @@ pub struct CreateArgs {
 pub async fn run(addr: &str, args: &CreateArgs) -> Result<(), CliError> {
     let transport = ClientTransport::connect(addr, Quorum::default()).await?;
     transport.set_retry_timeout(args.repository.retry_timeout());
-    let repository = args.repository.open_or_create().await?;
+    let (repository, object_lock) = args.repository.open_or_create().await?;
     args.repository.create_reserve();
     let time = format_time(transport.wall_micros()).replace(':', "");
     let options = BackupOptions {
@@ -54,6 +54,7 @@ pub async fn run(addr: &str, args: &CreateArgs) -> Result<(), CliError> {
         bytes_per_second: args.rate,
         max_missing_nodes: args.allow_missing,
         is_full: args.full,
+        object_lock,
         is_new_cluster: args.new_cluster,
         feed_positions: fetch_feed_positions(&transport.cluster, |text| eprintln!("{text}"))
             .await?,

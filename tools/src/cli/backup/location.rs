@@ -17,7 +17,7 @@ use super::reserve::{create_reserve, release_reserve};
 use crate::common::args::{parse_duration, parse_location};
 use crate::common::exit::CliError;
 use coronet_backup::change_log::format_log_dir;
-use coronet_backup::{BackupError, Location, Repository, RetryPolicy};
+use coronet_backup::{BackupError, Location, ObjectLock, Repository, RetryPolicy};
 
 pub const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -38,13 +38,13 @@ pub struct RepositoryArgs {
 impl RepositoryArgs {
     pub async fn open(&self) -> Result<Repository, CliError> {
         let policy = build_policy(self.retry_timeout());
-        Ok(Repository::open_with(&self.resolve_location().await?, policy).await?)
+        Ok(Repository::open_with(&self.resolve_location().await?.0, policy).await?)
     }
 
     /// For a command that runs until it is stopped.
     pub async fn open_for_service(&self) -> Result<Repository, CliError> {
         let policy = build_policy(self.retry_for.unwrap_or(Duration::MAX));
-        Ok(Repository::open_with(&self.resolve_location().await?, policy).await?)
+        Ok(Repository::open_with(&self.resolve_location().await?.0, policy).await?)
     }
 
     pub fn retry_timeout(&self) -> Duration {
@@ -66,7 +66,7 @@ impl RepositoryArgs {
         self.directory().is_some_and(|root| release_reserve(root).is_ok())
     }
 
-    pub async fn open_or_create(&self) -> Result<Repository, CliError> {
+    pub async fn open_or_create(&self) -> Result<(Repository, Option<ObjectLock>), CliError> {
         if let Some(root) = self.directory() {
             // A repository has all data of the cluster, so other users get no access.
             let mut builder = std::fs::DirBuilder::new();
@@ -74,9 +74,9 @@ impl RepositoryArgs {
             let created = builder.recursive(true).create(root);
             created.map_err(|error| CliError::local(&self.repository, &error))?;
         }
-        let location = self.resolve_location().await?;
+        let (location, object_lock) = self.resolve_location().await?;
         let policy = build_policy(self.retry_timeout());
-        Ok(Repository::open_or_create_with(&location, draw_random()?, policy).await?)
+        Ok((Repository::open_or_create_with(&location, draw_random()?, policy).await?, object_lock))
     }
 
     /// Removes what killed commands have left in a directory: the store neither lists nor deletes
@@ -96,10 +96,10 @@ impl RepositoryArgs {
         Ok(())
     }
 
-    async fn resolve_location(&self) -> Result<Location, CliError> {
+    async fn resolve_location(&self) -> Result<(Location, Option<ObjectLock>), CliError> {
         let name = self.repository.clone();
-        let store = match name.split_once("://") {
-            None => open_directory(&name)?,
+        let (store, object_lock) = match name.split_once("://") {
+            None => (open_directory(&name)?, None),
             Some(("s3", rest)) => open_bucket(rest).await?,
             Some((scheme, _)) => {
                 let text = format!("{scheme}:// is not supported: use s3:// or a directory");
@@ -109,7 +109,7 @@ impl RepositoryArgs {
         let secret = self.key_file.as_ref().map(|path| {
             std::fs::read(path).map_err(|error| CliError::local(path.display(), &error))
         });
-        Ok(Location { name, store, secret: secret.transpose()? })
+        Ok((Location { name, store, secret: secret.transpose()? }, object_lock))
     }
 }
 

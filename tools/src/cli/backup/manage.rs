@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 
+use anstream::eprintln;
 use clap::Args;
 use coronet_net::text::{format_bytes, format_count};
 use serde::Serialize;
@@ -12,6 +13,7 @@ use super::create::warn_of_missing_nodes;
 use super::location::{RepositoryArgs, draw_random};
 use super::{read_own_clock, run_with_progress};
 use crate::cli::checkpoint::parse_name;
+use crate::cli::confirm::require_consent;
 use crate::cli::{print, print_json};
 use crate::common::args::parse_size;
 use crate::common::exit::{CliError, Exit};
@@ -20,7 +22,7 @@ use coronet_backup::catalog::{Catalog, format_time};
 use coronet_backup::change_log::ChangeLog;
 use coronet_backup::lock::run_locked;
 use coronet_backup::reader::BackupReader;
-use coronet_backup::remove::{remove_backups, select_old_backups};
+use coronet_backup::remove::{find_restorable, list_survivors, remove_backups, select_old_backups};
 use coronet_backup::verify::verify_backup;
 use coronet_backup::{BackupError, Repository, StoreFailure};
 
@@ -58,6 +60,9 @@ pub struct RmArgs {
     /// Remove all backups before the newest N that lack no node.
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroUsize>,
+    /// Confirm the removal of named backups after which none with all nodes remains.
+    #[arg(long)]
+    yes: bool,
 }
 
 impl SourceArgs {
@@ -162,11 +167,26 @@ pub async fn run_verify(args: &SourceArgs) -> Result<(), CliError> {
     print(format!("backup {name} is intact: {}\n", format_count(keys.get(), "key")).as_bytes())
 }
 
+/// Returns whether no backup with all nodes remains, which needs consent.
+async fn confirm_removal_of_last(repository: &Repository, args: &RmArgs) -> Result<bool, CliError> {
+    let survivors = list_survivors(repository, &args.names).await?;
+    if survivors.iter().any(|catalog| catalog.missing_nodes.is_empty()) {
+        return Ok(false);
+    }
+    let loss = match survivors.is_empty() {
+        true => "this removes the last backup",
+        false => "this leaves only backups that lack a node",
+    };
+    require_consent(loss, "remove?", args.yes).map(|()| true)
+}
+
 pub async fn run_rm(args: &RmArgs) -> Result<(), CliError> {
     let repository = args.repository.open().await?;
-    if args.keep.is_some() {
-        check_order(&repository).await?;
-    }
+    let can_remove_last = match args.keep {
+        Some(_) => check_order(&repository).await.map(|()| false)?,
+        None => confirm_removal_of_last(&repository, args).await?,
+    };
+    let keys = Cell::new(0);
     let has_started = Cell::new(false);
     let remove = async || {
         has_started.set(true);
@@ -174,6 +194,14 @@ pub async fn run_rm(args: &RmArgs) -> Result<(), CliError> {
             Some(count) => select_old_backups(&repository.read_catalogs().await?, count.get()),
             None => args.names.clone(),
         };
+        let mut survivors = list_survivors(&repository, &names).await?;
+        survivors.retain(|catalog| can_remove_last || catalog.missing_nodes.is_empty());
+        let is_last = can_remove_last && survivors.is_empty();
+        if !names.is_empty() && !is_last {
+            for failure in find_restorable(&repository, survivors, &keys).await? {
+                eprintln!("warning: an older backup can be restored, but not {failure}");
+            }
+        }
         let chunks = remove_backups(&repository, &names).await?;
         args.repository.remove_partial_files(&repository).await?;
         Ok(format!(
@@ -183,7 +211,9 @@ pub async fn run_rm(args: &RmArgs) -> Result<(), CliError> {
         ))
     };
     let lock_and_remove = async || {
-        let work = run_with_progress(remove(), || "removing unused chunks".to_owned());
+        let describe =
+            || format!("{} of a remaining backup verified", format_count(keys.get(), "key"));
+        let work = run_with_progress(Box::pin(remove()), describe);
         run_locked(&repository, draw_random()?, work).await
     };
     let mut result = lock_and_remove().await;

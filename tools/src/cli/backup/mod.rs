@@ -29,7 +29,8 @@ const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Copy every write that the cluster has acknowledged. Exits with code 5 if a node is down.
+    /// Copy every write that the cluster has acknowledged. Exits with code 5 if a node is down, with
+    /// code 8 if it finds a damaged file.
     Create(create::CreateArgs),
     /// Append the change feeds to the newest backup until stopped, for `restore --until`.
     Follow(follow::FollowArgs),
@@ -38,7 +39,8 @@ pub enum BackupCommand {
     Ls(manage::LsArgs),
     /// Read a whole backup. Exits with code 8 if anything is damaged or missing.
     Verify(manage::SourceArgs),
-    /// Remove backups, and the data that no other backup uses.
+    /// Remove backups, and the data that no other backup uses. Exits with code 8 and removes
+    /// nothing unless a remaining backup can be restored.
     #[command(visible_aliases = ["remove", "delete"])]
     Rm(manage::RmArgs),
 }
@@ -118,6 +120,9 @@ impl From<BackupError> for CliError {
             | BackupError::Missing(_)
             | BackupError::Damaged(_)
             | BackupError::DamagedCopy { .. }
+            | BackupError::DamagedNode { .. }
+            | BackupError::NoCheckpoint { .. }
+            | BackupError::NoSurvivor(_)
             | BackupError::Object(_)
             | BackupError::Unreadable { .. }
             | BackupError::NoLog(_)

@@ -41,9 +41,12 @@ pub struct RestoreArgs {
     /// Restore only the keys with this prefix.
     #[arg(long)]
     prefix: Option<OsString>,
-    /// Replace other values and deletions that the cluster has for a key of the backup.
+    /// Replace other values that the cluster has for a key of the backup.
     #[arg(long)]
     overwrite: bool,
+    /// Exit with code 0, not 8, if keys are left out because the cluster has other values for them.
+    #[arg(long, conflicts_with = "overwrite")]
+    keep_existing: bool,
     /// Fill a new region from a backup of this other region, after `coronet region add` in both.
     /// Keys that have changed there since are left to the relay.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["into", "overwrite"])]
@@ -52,8 +55,7 @@ pub struct RestoreArgs {
     /// sibling of the restored one, and such counters add up.
     #[arg(long, conflicts_with = "from_region")]
     without_regions: bool,
-    /// Accept without a question that deleted keys return, and that counters in use can restart or
-    /// count twice. Scripts are warned, but not asked.
+    /// Confirm that --overwrite replaces later writes.
     #[arg(long)]
     yes: bool,
     /// Read and write a majority of the replicas instead of all, so that a node may be down.
@@ -147,20 +149,33 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
     result.inspect_err(|_| eprintln!("{} so far; a restore is safe to repeat", describe()))?;
     if let Some(name) = &args.from_region {
         eprintln!("`coronet region relay` brings what {name} has written since the backup");
-    } else if progress.kept.get() > 0 && !args.overwrite {
-        eprintln!("keys with other values or a deletion were kept; --overwrite replaces them");
     }
     match args.json {
         true => print_json(&progress)?,
         false => print(format!("{}\n", describe()).as_bytes())?,
     }
-    let Some(key) = progress.first_too_large.get() else { return Ok(Exit::Ok) };
-    let text = format!(
-        "skipped {}, first \"{}\": raise limits.key and limits.value, then repeat",
-        format_count(progress.too_large.get(), "key"),
-        escape_bytes(key)
-    );
-    Err(CliError::new(Exit::Data, text))
+    check_completeness(&progress, args).map(|()| Exit::Ok)
+}
+
+/// Fails if a key was left out, unless the operator or a relay takes care of it.
+fn check_completeness(progress: &RestoreProgress, args: &RestoreArgs) -> Result<(), CliError> {
+    let mut causes = Vec::new();
+    if let Some(key) = progress.first_too_large.get() {
+        causes.push(format!(
+            "skipped {}, first \"{}\": raise limits.key and limits.value, then repeat",
+            format_count(progress.too_large.get(), "key"),
+            escape_bytes(key)
+        ));
+    }
+    if progress.kept.get() > 0 && !args.keep_existing && args.from_region.is_none() {
+        let advice = match args.overwrite {
+            true => "clients have written them during the restore, so stop those and repeat",
+            false => "--overwrite replaces them, --keep-existing accepts them",
+        };
+        let keys = format_count(progress.kept.get(), "key");
+        causes.push(format!("left out {keys} with other values in the cluster: {advice}"));
+    }
+    if causes.is_empty() { Ok(()) } else { Err(CliError::new(Exit::Data, causes.join("; "))) }
 }
 
 /// How the objects reach the target.
@@ -176,12 +191,14 @@ async fn prepare_writes(
     reader: &BackupReader,
     args: &RestoreArgs,
 ) -> Result<Method<'static>, CliError> {
-    let replaced = if args.overwrite { ", and later writes are replaced" } else { "" };
-    let warning = format!(
-        "keys that were deleted after the backup can return{replaced}; a counter that a client, a \
-         hint or another restore writes meanwhile can restart from 0 or count twice"
+    if args.overwrite {
+        let loss = "this replaces the values that the keys of the backup have got since";
+        require_consent(loss, "restore the backup?", args.yes)?;
+    }
+    eprintln!(
+        "warning: keys that were deleted after the backup return; a counter that a client, a hint \
+         or another restore writes meanwhile can restart from 0 or count twice"
     );
-    require_consent(&warning, "restore the backup?", args.yes)?;
     let has_partners = has_partners(&transport.cluster).await?;
     let clock = RestoreClock::open(&transport.cluster, has_partners).await?;
     restore_definitions(transport, reader, args).await?;

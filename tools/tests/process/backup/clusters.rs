@@ -118,7 +118,7 @@ fn backup_without_a_node_needs_consent_and_has_the_writes_on_fallbacks() {
 }
 
 #[test]
-fn restore_into_the_source_undoes_changes_only_with_overwrite() {
+fn restore_into_the_source_replaces_values_only_with_overwrite_and_consent() {
     let scratch = tempfile::tempdir().unwrap();
     let repository = format!("{}/repository", scratch.path().display());
     // Tombstones stay, however long the test takes.
@@ -131,17 +131,49 @@ fn restore_into_the_source_undoes_changes_only_with_overwrite() {
     run_line(addr, &format!("backup create {repository}"));
     for _ in 0..2 {
         client.put(b"sample/siblings", b"newer").unwrap();
-        client.delete(b"sample/1").unwrap();
+        client.put(b"sample/1", b"newer").unwrap();
         assert_eq!(client.mutate(b"sample/counter", &Mutation::increment(1)).unwrap().result, 43);
         let changed = read_samples(addr);
-        assert_eq!(run_json(addr, &format!("restore {repository}"))["kept"], 3);
+        expect_failure(addr, &format!("restore {repository}"), 8, "left out 3 keys");
+        expect_failure(addr, &format!("restore {repository} --overwrite"), 2, "--yes");
+        assert_eq!(run_json(addr, &format!("restore {repository} --keep-existing"))["kept"], 3);
         assert_same_contents(&read_samples(addr), &changed);
-        assert_eq!(run_json(addr, &format!("restore {repository} --overwrite"))["restored"], 3);
+        assert_eq!(
+            run_json(addr, &format!("restore {repository} --overwrite --yes"))["restored"],
+            3
+        );
         assert_same_contents(&read_samples(addr), &saved);
     }
     assert_eq!(client.stats().unwrap().get("node.incarnation_renewals"), Some(0));
     run_line(addr, &format!("restore {repository} --only default --into copy --prefix sample/s"));
     assert!(read_contents(addr, "copy", "").keys().eq(["sample/set", "sample/siblings"]));
+}
+
+#[test]
+fn keys_return_right_after_their_deletion() {
+    let scratch = tempfile::tempdir().unwrap();
+    let repository = scratch.path().display();
+    let settings = &[("CORONET_CLUSTER_REPAIR_INTERVAL", "1h"), ("CORONET_PARTITIONS", "16")];
+    let cluster = Cluster::start_with::<2>(2, settings);
+    let addr = &cluster.addresses()[0];
+    run_line(addr, "keyspace create latest --lww");
+    let keyspaces = ["default", "latest"];
+    let saved = keyspaces.map(|name| {
+        let client = connect(addr).keyspace(name);
+        wait_until("both nodes serve", || client.get_with(b"key", &with_all_replicas()).is_ok());
+        write_samples(&client);
+        read_contents(addr, name, "")
+    });
+    run_line(addr, &format!("backup create {repository}"));
+    for _ in 0..2 {
+        for name in keyspaces {
+            run_line(addr, &format!("truncate {name} --yes"));
+        }
+        assert_eq!(run_json(addr, &format!("restore {repository}"))["restored"], 2 * SAMPLE_KEYS);
+        for (name, saved) in keyspaces.iter().zip(&saved) {
+            assert_same_contents(&read_contents(addr, name, ""), saved);
+        }
+    }
 }
 
 fn has_ttl(client: &Client) -> bool {
@@ -194,7 +226,7 @@ fn linearizable_keyspace_takes_a_restore_and_an_import() {
     assert_same_contents(&read_samples(addr), &samples);
     assert_eq!(run_json(addr, &format!("restore {repository}"))["restored"], 0);
     run_line(addr, "delete sample/counter");
-    run_line(addr, &format!("restore {repository} --overwrite"));
+    run_line(addr, &format!("restore {repository}"));
     assert_eq!(run_line(addr, "get sample/counter").trim(), "42");
 
     run_line(addr, "keyspace create copy --linearizable");

@@ -71,7 +71,7 @@ fn region_that_is_filled_from_an_old_backup_equals_its_partner() {
         assert_eq!(read_contents(addr, "default", ""), expected);
     }
 
-    run_line(west, &format!("restore {repository} --prefix changed/ --overwrite"));
+    run_line(west, &format!("restore {repository} --prefix changed/ --overwrite --yes"));
     wait_until("the restore arrives", || run_line(east, "get changed/counter").trim() == "40");
 }
 
@@ -126,7 +126,7 @@ fn restored_value_is_the_newest_change_in_the_feed() {
     wait_for_collection(&client);
     client.put(b"changed", b"bad").unwrap();
     client.delete(b"deleted").unwrap();
-    let restore = format!("restore {repository} --overwrite");
+    let restore = format!("restore {repository} --overwrite --yes");
     assert_eq!(run_json(&node.addr, &restore)["restored"], 3);
     assert_eq!(run_json(&node.addr, &restore)["equal"], 3);
 

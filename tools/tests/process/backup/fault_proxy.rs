@@ -59,7 +59,7 @@ impl FaultProxy {
 }
 
 fn serve_request(mut client: &TcpStream, server: &str, rule: &Mutex<Rule>) -> io::Result<()> {
-    let (head, body) = read_message(client)?;
+    let (head, body) = read_message(client, true)?;
     let Some((request, _)) = head.split_once(" HTTP/") else { return Ok(()) };
     let fault = rule.lock().unwrap()(request);
     if let Some(Fault::Refuse(status)) = fault {
@@ -79,7 +79,7 @@ fn serve_request(mut client: &TcpStream, server: &str, rule: &Mutex<Rule>) -> io
     let mut server = TcpStream::connect(server)?;
     server.write_all(head.replacen("\r\n", "\r\nconnection: close\r\n", 1).as_bytes())?;
     server.write_all(&body)?;
-    let (head, body) = read_message(&server)?;
+    let (head, body) = read_message(&server, !request.starts_with("HEAD"))?;
     let mut reply = [head.into_bytes(), body].concat();
     match fault {
         Some(Fault::LoseReply) => reply.clear(),
@@ -91,10 +91,13 @@ fn serve_request(mut client: &TcpStream, server: &str, rule: &Mutex<Rule>) -> io
 }
 
 /// Returns head and body. Does not wait for the end of the stream, which SeaweedFS may delay.
-fn read_message(stream: &TcpStream) -> io::Result<(String, Vec<u8>)> {
+fn read_message(stream: &TcpStream, can_have_body: bool) -> io::Result<(String, Vec<u8>)> {
     let mut reader = BufReader::new(stream);
     let mut head = String::new();
     while reader.read_line(&mut head)? > 2 {}
+    if !can_have_body {
+        return Ok((head, Vec::new()));
+    }
     let headers = head.to_ascii_lowercase();
     let length = headers.lines().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];

@@ -2,6 +2,7 @@
 
 mod clusters;
 mod composition;
+mod damage;
 mod fault_proxy;
 mod point_in_time;
 mod repository;
@@ -17,6 +18,7 @@ use coronet_net::client::{Client, ListOptions, blocking};
 use coronet_net::codec::{GetReply, Request};
 use coronet_net::{Mutation, MutationOp};
 use coronet_ring::{Expiry, Hlc};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::cluster::{wait_until, with_all_replicas};
 use crate::support::{Random, build_command};
@@ -123,6 +125,26 @@ fn assert_same_contents(found: &Contents, expected: &Contents) {
 
 fn run_json(addr: &str, line: &str) -> serde_json::Value {
     serde_json::from_str(&run_line(addr, &format!("{line} --json"))).unwrap()
+}
+
+/// The content of a file in a repository without encryption.
+fn read_sealed(repository: &str, path: &str) -> Vec<u8> {
+    let mut bytes = std::fs::read(format!("{repository}/{path}")).unwrap();
+    bytes.truncate(bytes.len() - 8);
+    bytes
+}
+
+fn write_sealed(repository: &str, path: &str, mut bytes: Vec<u8>) {
+    bytes.extend(xxh3_64_with_seed(&bytes, xxh3_64(path.as_bytes())).to_le_bytes());
+    std::fs::write(format!("{repository}/{path}"), bytes).unwrap();
+}
+
+fn read_catalog(repository: &str, name: &str) -> serde_json::Value {
+    serde_json::from_slice(&read_sealed(repository, &format!("backups/{name}"))).unwrap()
+}
+
+fn write_catalog(repository: &str, name: &str, catalog: &serde_json::Value) {
+    write_sealed(repository, &format!("backups/{name}"), serde_json::to_vec(catalog).unwrap());
 }
 
 /// Checks the exit code of a command and a part of its message. Returns its standard output.

@@ -1,8 +1,8 @@
 //! A repository on S3, through outages, lost replies, slow links and missing rights.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
 
 use coronet_backup::{Location, Repository, RetryPolicy};
 use coronet_probe::{AVAILABLE, Bug, Watch};
@@ -10,10 +10,12 @@ use object_store::prefix::PrefixStore;
 
 use super::fault_proxy::Fault;
 use super::s3_server::Bucket;
-use super::{assert_same_contents, connect, expect_exit, read_samples, write_samples};
+use super::{
+    assert_same_contents, connect, expect_exit, read_samples, wait_for_tables, write_samples,
+};
 use crate::cluster::wait_until;
 use crate::start_node;
-use crate::support::Background;
+use crate::support::{Background, Server};
 
 /// Exceeds the 11 attempts that `object_store` makes by default.
 const OUTAGE_REQUESTS: usize = 12;
@@ -54,6 +56,7 @@ fn create_and_follow_go_on_in_an_append_only_bucket_that_loses_replies() {
     let mut seen = BTreeSet::new();
     s3.proxy.set_rule(move |request| match (&request[..3], seen.insert(request.to_owned())) {
         ("GET", is_first) => is_first.then_some(Fault::CutReply),
+        ("HEA", _) => None,
         ("PUT", true) => Some(Fault::LoseReply),
         // The server itself refuses to repeat a conditional PUT.
         ("PUT", false) if !request.contains("/chunks/") && !request.contains("/locks/") => None,
@@ -139,6 +142,46 @@ fn uploads_have_the_checksum_that_object_lock_needs_unless_it_is_turned_off() {
             if is_locked { (&mut usual, &mut without) } else { (&mut without, &mut usual) };
         expect_exit(wrong, 8, "set AWS_CHECKSUM_ALGORITHM");
         expect_exit(right, 0, "");
+    }
+}
+
+#[test]
+#[ignore = "needs .ci/install-seaweedfs"]
+fn object_lock_retains_shared_chunks_as_long_as_new_ones() {
+    let Some(s3) = Bucket::open() else { return };
+    let scratch = tempfile::tempdir().unwrap();
+    let node = Server::start_with(scratch.path(), &[("CORONET_MEMORY_MEMTABLE", "1 MiB")]);
+    let addr = &node.addr;
+    connect(addr).alter_keyspace("default", &[("compaction", "fifo(max=1GiB)")]).unwrap();
+    write_samples(&connect(addr));
+    wait_for_tables(addr);
+    s3.create_locked_bucket("locked");
+    // A longer default retention stands in for the days between two backups.
+    for (days, denied) in [(2, None), (4, None), (6, Some("PUT")), (8, Some("GET"))] {
+        s3.set_default_retention("locked", days);
+        s3.proxy.set_rule(move |request| {
+            let is_denied = denied.is_some_and(|method| request.starts_with(method));
+            (is_denied && request.contains("retention")).then_some(Fault::Refuse(403))
+        });
+        let line = format!("backup create s3://locked/shop after-{days} --retry-for 20s");
+        let created = s3.build_command(addr, &line).output().unwrap();
+        let has_uploaded = String::from_utf8_lossy(&created.stderr).contains("chunks again");
+        assert!(created.status.success() && has_uploaded == denied.is_some(), "{created:?}");
+
+        let needed = Arc::new(Mutex::new(BTreeSet::new()));
+        let paths = Arc::clone(&needed);
+        s3.proxy.set_rule(move |request| {
+            let path = request.strip_prefix("GET /").filter(|path| !path.contains('?'))?;
+            paths.lock().unwrap().insert(path.to_owned());
+            None
+        });
+        s3.run_line(addr, &format!("backup verify s3://locked/shop after-{days}"));
+        let needed = needed.lock().unwrap().clone();
+        assert!(needed.len() > 5, "{needed:?}");
+        let day_before = SystemTime::now() + Duration::from_hours(24) * (days - 1);
+        for path in needed {
+            assert!(s3.read_retention(&path) > day_before, "{path} after {days} days");
+        }
     }
 }
 

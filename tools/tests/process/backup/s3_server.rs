@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::SystemTime;
 
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
@@ -51,10 +52,17 @@ impl S3Server {
 
     /// `object_store` creates neither buckets nor folders.
     fn put_empty(&self, path: &str) -> bool {
-        let options = "-q -sf --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 -u dummy:dummy -X PUT";
+        self.run_curl(path, &["-X", "PUT"]).is_some()
+    }
+
+    /// Returns the reply, unless it is an error.
+    fn run_curl(&self, path: &str, arguments: &[&str]) -> Option<String> {
+        let options = "-q -sf --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 -u dummy:dummy";
         let mut curl = Command::new("curl");
         curl.args(options.split(' ')).args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
-        curl.arg(format!("http://{}/{path}", self.addr)).output().unwrap().status.success()
+        let output = curl.args(arguments).arg(format!("http://{}/{path}", self.addr)).output();
+        let output = output.unwrap();
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
     }
 }
 
@@ -85,6 +93,28 @@ impl Bucket {
 
     pub fn create_folder(&self, path: &str) {
         assert!(self.server.put_empty(&format!("backups/{path}/")));
+    }
+
+    pub fn create_locked_bucket(&self, name: &str) {
+        let arguments = ["-X", "PUT", "-H", "x-amz-bucket-object-lock-enabled: true"];
+        self.server.run_curl(name, &arguments).unwrap();
+    }
+
+    pub fn set_default_retention(&self, bucket: &str, days: u32) {
+        let xml = format!(
+            "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule>\
+             <DefaultRetention><Mode>GOVERNANCE</Mode><Days>{days}</Days></DefaultRetention>\
+             </Rule></ObjectLockConfiguration>"
+        );
+        let arguments = ["-X", "PUT", "-H", "content-type: application/xml", "-d", &xml];
+        self.server.run_curl(&format!("{bucket}?object-lock="), &arguments).unwrap();
+    }
+
+    /// When Object Lock releases an object. `path` begins with its bucket.
+    pub fn read_retention(&self, path: &str) -> SystemTime {
+        let xml = self.server.run_curl(&format!("{path}?retention="), &[]).unwrap();
+        let date = xml.split_once("<RetainUntilDate>").unwrap().1.split_once('<').unwrap().0;
+        humantime::parse_rfc3339(date).unwrap()
     }
 
     /// A client without retries of its own.

@@ -5,9 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use coronet_net::client::RequestOptions;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{connect, expect_exit, run_json, write_samples};
+use super::{connect, expect_exit, read_catalog, run_json, write_catalog, write_samples};
 use crate::cluster::{Cluster, wait_until};
 use crate::support::{Background, Server, build_command};
 use crate::{expect_failure, run_line, split_words, start_node};
@@ -21,15 +20,10 @@ fn wrap_line(wrapper: &[&str], addr: &str, line: &str) -> Command {
 
 /// Rewrites a catalog as release 0.1.0 stores it at the time `micros`.
 fn redate_backup(repository: &str, name: &str, micros: u64) {
-    let path = format!("backups/{name}");
-    let sealed = fs::read(format!("{repository}/{path}")).unwrap();
-    let mut catalog: serde_json::Value =
-        serde_json::from_slice(&sealed[..sealed.len() - 8]).unwrap();
+    let mut catalog = read_catalog(repository, name);
     catalog.as_object_mut().unwrap().remove("order");
     catalog["started_micros"] = micros.into();
-    let mut bytes = serde_json::to_vec(&catalog).unwrap();
-    bytes.extend(xxh3_64_with_seed(&bytes, xxh3_64(path.as_bytes())).to_le_bytes());
-    fs::write(format!("{repository}/{path}"), bytes).unwrap();
+    write_catalog(repository, name, &catalog);
 }
 
 #[test]

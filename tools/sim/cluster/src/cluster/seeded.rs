@@ -236,15 +236,13 @@ fn choose_options(bug: Bug) -> Options {
                 ..with_faults(&[Fault::Partition])
             }
         }
-        Bug::RestoreReadsOneCopy | Bug::RestoreIgnoresTombstone | Bug::RestoreKeepsDots => {
-            Options {
-                nodes: Some(3),
-                clients: Some(1),
-                millis: Some(8_000),
-                has_backups: true,
-                ..with_faults(&[Fault::Partition])
-            }
-        }
+        Bug::RestoreReadsOneCopy | Bug::RestoreSkipsDeletedKey | Bug::RestoreKeepsDots => Options {
+            nodes: Some(3),
+            clients: Some(1),
+            millis: Some(8_000),
+            has_backups: true,
+            ..with_faults(&[Fault::Partition])
+        },
         Bug::PartnersNotAwaited | Bug::JournalGapIgnored => Options {
             nodes: Some(1),
             is_queue: true,

@@ -35,8 +35,6 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) struct BackupOperator {
     transport: SimTransport,
     history: Rc<RefCell<History>>,
-    /// A tombstone stays at least this long.
-    repair_interval: Duration,
     pace: Rc<Pace>,
     /// Time within the bursts of a soak run for which a backup ages; zero in other runs.
     aging_time: Duration,
@@ -56,7 +54,6 @@ impl BackupOperator {
             deadline: Cell::new(None),
             transport,
             history: Rc::clone(&world.history),
-            repair_interval: world.settings().repair_interval,
             has_ended: Cell::new(false),
         });
         world.partner.iter().for_each(|partner| operator.create_target_in_partner(partner));

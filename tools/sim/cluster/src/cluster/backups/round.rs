@@ -54,17 +54,13 @@ impl Round<'_> {
         self.restore_backup(&reader, false).await?;
         self.check_keys(&saved, "the first restore").await?;
 
-        let changed_at = self.operator.transport.now();
         let changed = join_all(saved.iter().map(|known| self.change_key(known))).await;
-        let mut changed: Vec<_> = changed.into_iter().flatten().collect();
+        let changed: Vec<_> = changed.into_iter().flatten().collect();
         saved.retain(|known| changed.iter().any(|changed| changed.key == known.key));
         if self.number % 2 == 1 {
             self.operator.sleep_in_bursts(self.operator.aging_time).await;
         }
         self.restore_backup(&reader, false).await?;
-        if self.operator.transport.now() > changed_at + self.operator.repair_interval {
-            changed.retain(|known| !known.values.is_empty());
-        }
         self.check_keys(&changed, "the repeated restore").await?;
 
         self.restore_backup(&reader, true).await?;
@@ -101,7 +97,8 @@ impl Round<'_> {
         Ok(self.operator.transport.send_request(target, request).await?.body)
     }
 
-    /// Replaces a third of the restored keys, and deletes another third.
+    /// Replaces a third of the restored keys, and deletes another third. Returns the key as a
+    /// further restore leaves it.
     async fn change_key(&self, known: &KnownKey) -> Option<KnownKey> {
         let key = &known.key;
         let read = self.call_target(&Request::Get { key }).await.ok()?;
@@ -109,7 +106,7 @@ impl Round<'_> {
         let (request, values) = match known.number % 3 {
             0 => return Some(known.clone()),
             1 => (build_put(key, context, &[3; VALUE_BYTES]), vec![3]),
-            _ => (Request::Delete(DeleteBody { key, context }), Vec::new()),
+            _ => (Request::Delete(DeleteBody { key, context }), known.values.clone()),
         };
         self.call_target(&request).await.ok()?;
         Some(KnownKey { values, ..known.clone() })
