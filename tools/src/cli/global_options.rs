@@ -32,7 +32,6 @@ fn find_scope(command: &Command) -> Scope<'_> {
         | Command::Ls(_)
         | Command::Watch(_)
         | Command::Shell
-        | Command::Restore(_)
         | Command::Quorum(_)
         | Command::Route(_)
         | Command::Load(_)
@@ -50,6 +49,7 @@ fn find_scope(command: &Command) -> Scope<'_> {
             | KeyspaceCommand::Set(SetArgs { name, .. })
             | KeyspaceCommand::Drop { name, .. },
         ) => Scope::Named(name),
+        Command::Restore(args) if args.overwrite => Scope::Refused,
         Command::AcceptLoss(_) | Command::Prove(_) => Scope::Refused,
         _ => Scope::Unused,
     }

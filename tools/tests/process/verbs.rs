@@ -71,6 +71,7 @@ fn flag_that_is_misplaced_ignored_or_drops_data_is_explained() {
         ("scrub --now --keyspace default", 0, ""),
         ("--keyspace default accept-loss --yes", 2, "omit --keyspace"),
         ("truncate default --yes --keyspace carts", 2, "names the keyspace default, not carts"),
+        ("--keyspace default restore backups --overwrite --yes", 2, "omit --keyspace"),
         ("doctor --addr 127.0.0.1:1", 2, "omit --addr"),
         ("ls --monotonic", 2, "omit --sloppy and --monotonic"),
         ("put k v --if-absent --sloppy", 2, "cannot be used with"),

@@ -43,7 +43,7 @@ pub struct RestoreArgs {
     prefix: Option<OsString>,
     /// Replace other values that the cluster has for a key of the backup.
     #[arg(long)]
-    overwrite: bool,
+    pub overwrite: bool,
     /// Exit with code 0, not 8, if keys are left out because the cluster has other values for them.
     #[arg(long, conflicts_with = "overwrite")]
     keep_existing: bool,
