@@ -39,6 +39,8 @@ pub type Directory = Rc<RefCell<Vec<Option<Rc<NodeTransport>>>>>;
 struct HeldContext {
     bytes: Vec<u8>,
     seen: BTreeSet<WriteId>,
+    /// It stems from a read that counted a fallback replica.
+    is_sloppy: bool,
 }
 
 struct WriteDraft<'a, F> {
@@ -302,7 +304,8 @@ impl Clients {
             self.send_write(client, state, WriteDraft { key, held: &held, content }).await;
         self.history.borrow().record_own_write(&mut state.session, key, id);
         let bytes = context.filter(|_| style == KeyStyle::Siblings)?;
-        Some(HeldContext { bytes, seen: self.history.borrow().collect_causal_past(id) })
+        let seen = self.history.borrow().collect_causal_past(id);
+        Some(HeldContext { bytes, seen, is_sloppy: held.is_sloppy })
     }
 
     /// Sends a write or deletion; returns its id and the context of the response.
@@ -328,6 +331,7 @@ impl Clients {
             replaces: self.history.borrow().is_replacing_write(key, &held.bytes, content.is_none()),
             is_strict: self.history.borrow().is_strict_mode(consistency.mode),
             seen: held.seen.clone(),
+            has_sloppy_context: held.is_sloppy,
         };
         let has_token = intent.has_token;
         let now = self.env.now();

@@ -7,8 +7,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const KEY: &[u8] = b"k";
-const REPLACE: Intent =
-    Intent { has_token: false, replaces: true, is_strict: true, seen: BTreeSet::new() };
+const REPLACE: Intent = Intent {
+    has_token: false,
+    replaces: true,
+    is_strict: true,
+    seen: BTreeSet::new(),
+    has_sloppy_context: false,
+};
 
 /// A history with three replicas and a clock that advances with each event.
 struct Scenario {
@@ -324,6 +329,20 @@ fn last_write_hides_older_writes() {
     assert!(!scenario.has_violation(""));
     scenario.read(2, &[a]);
     assert!(scenario.has_violation("undone: acknowledged deletion"));
+}
+
+#[test]
+fn only_a_sloppy_context_may_miss_the_twin_of_a_retry() {
+    for (has_token, has_sloppy_context) in [(true, true), (true, false), (false, true)] {
+        let mut scenario = Scenario::new(KeyStyle::Siblings);
+        let a = scenario.begin_write(true, Intent { has_token, ..Intent::default() });
+        scenario.acknowledge_write(a, 2);
+        let intent = Intent { seen: [a].into(), has_sloppy_context, ..Intent::default() };
+        let b = scenario.begin_write(true, intent);
+        scenario.acknowledge_write(b, 2);
+        scenario.read(2, &[a, b]);
+        assert_eq!(scenario.has_violation("false sibling"), !(has_token && has_sloppy_context));
+    }
 }
 
 #[test]

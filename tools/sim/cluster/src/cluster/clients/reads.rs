@@ -81,7 +81,7 @@ impl Clients {
         history.check_session(&mut state.session, key, &result);
         let ids = result.ids;
         let seen = ids.iter().flat_map(|id| history.collect_causal_past(*id)).collect();
-        Some((HeldContext { bytes: context, seen }, values))
+        Some((HeldContext { bytes: context, seen, is_sloppy }, values))
     }
 
     fn check_read_availability(

@@ -73,6 +73,8 @@ pub struct Intent {
     pub is_strict: bool,
     /// The writes that its context covers.
     pub seen: BTreeSet<WriteId>,
+    /// Its context stems from a read that counted a fallback replica.
+    pub has_sloppy_context: bool,
 }
 
 /// Outcome of a write, as far as its client knows.
@@ -110,6 +112,7 @@ pub struct Write {
     pub replaces: bool,
     /// The earlier writes that this write covers.
     pub seen: BTreeSet<WriteId>,
+    has_sloppy_context: bool,
     pub outcome: Outcome,
     /// Time of the first attempt.
     pub start_time: Nanos,
@@ -260,7 +263,7 @@ impl History {
     ) -> (WriteId, Option<Vec<u8>>) {
         let id = self.writes.len() as u64 + 1;
         let value = content.map(|content| content(id));
-        let Intent { has_token, replaces, is_strict, mut seen } = intent;
+        let Intent { has_token, replaces, is_strict, mut seen, has_sloppy_context } = intent;
         if replaces && is_strict {
             seen.extend(self.find_fully_replicated_writes(key));
         }
@@ -272,6 +275,7 @@ impl History {
             has_token,
             replaces,
             seen,
+            has_sloppy_context,
             outcome: Outcome::Unknown,
             start_time,
             value: value.clone().unwrap_or_default(),

@@ -87,8 +87,12 @@ impl History {
     /// Whether `covering`, which covers write `id`, must supersede all its dots. A context has no
     /// tokens: it misses the twin of a retry that neither its read nor its quorum has met.
     pub(in crate::cluster) fn must_supersede(&self, covering: &Write, id: WriteId) -> bool {
-        self.has_one_dot(id)
-            || self.writes.get(&id).is_some_and(|old| self.is_known_to(old, covering))
+        let Some(old) = self.writes.get(&id) else { return false };
+        let is_applied_once =
+            matches!(old.outcome, Outcome::Acknowledged(it) if it.is_applied_once);
+        // No quorum has met a twin that only a fallback replica has.
+        let may_cover_twin = covering.has_sloppy_context && !covering.replaces && !is_applied_once;
+        self.has_one_dot(id) || (self.is_known_to(old, covering) && !may_cover_twin)
     }
 
     /// Between writes that may not know of each other, the clocks decide.
