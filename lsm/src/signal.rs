@@ -67,7 +67,7 @@ impl Signal {
 #[derive(Debug, Default)]
 pub(crate) struct Completion {
     outcome: RefCell<Option<Result<()>>>,
-    wakers: RefCell<SmallVec<[Waker; 1]>>,
+    wakers: RefCell<SmallVec<Waker, 1>>,
 }
 
 impl Completion {

@@ -31,7 +31,7 @@ fn start_writers(
         let engine = engine.clone();
         let acked = acked.clone();
         env.clone().spawn(TaskClass::Foreground, async move {
-            for value in round << 32.. {
+            for value in round << 32..u64::MAX {
                 put_entry(&env, &engine, &make_key(n), &value.to_be_bytes().repeat(100)).await;
                 acked.borrow_mut().insert(n, value);
             }

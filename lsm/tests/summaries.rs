@@ -15,7 +15,7 @@ fn summarize(_: &[u8], value: &[u8]) -> Option<(u64, u64)> {
 
 #[test]
 fn replaced_value_is_not_confirmed() {
-    for bug in [None, Some(Bug::SummaryOfOlderTable).filter(|_| coronet_probe::AVAILABLE)] {
+    for bug in [None, coronet_probe::AVAILABLE.then_some(Bug::SummaryOfOlderTable)] {
         let _watch = Watch::start(bug);
         let sim = Sim::new(1);
         let env = sim.node_env("a");
@@ -147,7 +147,7 @@ fn displaced_summaries_return_once_a_compaction_has_made_room() {
 
 #[test]
 fn file_of_another_table_confirms_nothing() {
-    for bug in [None, Some(Bug::SummariesOfOtherTable).filter(|_| coronet_probe::AVAILABLE)] {
+    for bug in [None, coronet_probe::AVAILABLE.then_some(Bug::SummariesOfOtherTable)] {
         let _watch = Watch::start(bug);
         let sim = Sim::new(3);
         let env = sim.node_env("a");

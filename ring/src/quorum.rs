@@ -135,7 +135,7 @@ impl AckSummary {
     /// Counts distinct nodes and racks. The flag of a node says whether it is a fallback replica.
     pub(crate) fn count(nodes: impl Iterator<Item = (Peer, bool)>) -> AckSummary {
         let mut acks = AckSummary::default();
-        let mut earlier = SmallVec::<[Peer; 8]>::new();
+        let mut earlier = SmallVec::<Peer, 8>::new();
         // Quadratic in at most 48 nodes.
         for (peer, is_fallback) in nodes {
             acks.acknowledgments += u8::from(earlier.iter().all(|other| other.node != peer.node));

@@ -4,15 +4,13 @@
 
 use clap::Parser;
 use coronet_server::daemon::{self, Cli};
-use libmimalloc_sys::mi_option_get;
+use libmimalloc_sys::{mi_option_get, mi_option_purge_delay};
 
-/// `mi_option_purge_delay`: negative if unused memory is retained.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-
+/// Negative if unused memory is retained.
 #[allow(unsafe_code)]
 fn read_purge_delay() -> std::ffi::c_long {
     // SAFETY: the option exists, and no other test of this program changes options.
-    unsafe { mi_option_get(PURGE_DELAY) }
+    unsafe { mi_option_get(mi_option_purge_delay) }
 }
 
 #[test]

@@ -138,7 +138,7 @@ fn decode_index(payload: &[u8], count: usize, data_end: u64) -> Option<Vec<OldBl
     let mut first = Rc::from(smallest);
     let mut offset = 0;
     let mut separator_start = 0;
-    for entry in entries.chunks_exact(8) {
+    for entry in entries.as_chunks::<8>().0 {
         let len = read_u32(entry, 0)?;
         let separator_end = read_u32(entry, 4)? as usize;
         let last = separators.get(separator_start..separator_end)?;

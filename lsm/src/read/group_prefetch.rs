@@ -140,10 +140,10 @@ impl<E: Env> KeyspaceTree<E> {
         chains: &[ReadChain],
         part: ValuePart,
     ) {
-        let mut in_tables = SmallVec::<[TableChain<'_, E>; MAX_GROUP_READS]>::new();
-        let mut searches: SmallVec<[_; MAX_GROUP_READS]> =
+        let mut in_tables = SmallVec::<TableChain<'_, E>, MAX_GROUP_READS>::new();
+        let mut searches: SmallVec<_, MAX_GROUP_READS> =
             chains.iter().map(|chain| RunSearch::new(keys[chain.at], chain.hash)).collect();
-        let mut candidates = SmallVec::<[Candidate<'_, E>; MAX_INLINE_CANDIDATES]>::new();
+        let mut candidates = SmallVec::<Candidate<'_, E>, MAX_INLINE_CANDIDATES>::new();
         // A key that is written often is in the newest run, and needs no filter of another.
         for max_runs in [1, usize::MAX] {
             for search in &mut searches {
@@ -156,7 +156,7 @@ impl<E: Env> KeyspaceTree<E> {
                 }
                 search.candidates = start..candidates.len();
             }
-            searches.retain(|search| {
+            searches.retain_mut(|search| {
                 let Some(found) = search.probe_filters(&candidates) else {
                     return !search.candidates.is_empty();
                 };

@@ -8,6 +8,7 @@ use crate::env::Env;
 use crate::table::{Index, Table};
 use crate::version::{LiveTable, Run, Version};
 use crate::{EntryRef, Result, Seq, key_hash};
+use std::f64::consts::GOLDEN_RATIO;
 
 /// The runs share these by their size. Each gets at least one.
 const SAMPLED_BLOCKS: f64 = 256.0;
@@ -20,8 +21,6 @@ const MIN_LARGE_BLOB_BYTES: u64 = 16 << 10;
 const MIN_BLOB_SHARE: f64 = 0.1;
 const MIN_SAMPLED_BLOBS: usize = 32;
 const MAX_ROUNDS: u32 = 16;
-/// The fractional parts of its multiples spread evenly over 0 to 1.
-const GOLDEN_RATIO: f64 = 1.618_033_988_749_895;
 
 type Measure = fn(&[u8], &[u8]) -> usize;
 
@@ -113,6 +112,7 @@ impl<E: Env> KeyspaceTree<E> {
             let bytes = live.info().data_bytes as f64;
             loop {
                 // A fixed stride could keep step with a pattern in the keys.
+                // The fractional parts of its multiples spread evenly over 0 to 1.
                 let at = (taken + (taken * GOLDEN_RATIO + phase).fract()) * stride;
                 if at >= start + bytes || bytes == 0.0 {
                     break;

@@ -22,8 +22,8 @@ impl TokenGenerator {
     pub fn next(&self) -> [u8; TOKEN_BYTES] {
         let count = self.counter.fetch_add(1, Ordering::Relaxed);
         let mut token = [0; TOKEN_BYTES];
-        for (half, key) in token.chunks_exact_mut(8).zip(&self.keys) {
-            half.copy_from_slice(&draw_number(key, count).to_le_bytes());
+        for (half, key) in token.as_chunks_mut().0.iter_mut().zip(&self.keys) {
+            *half = draw_number(key, count).to_le_bytes();
         }
         token
     }

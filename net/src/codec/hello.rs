@@ -158,8 +158,8 @@ impl HelloReply {
         };
         let in_flight = reader.u32()?;
         let cores = usize::from(reader.u16()?);
-        let ports = reader.take(cores * 2)?.chunks_exact(2);
-        let ports = ports.map(|port| u16::from_le_bytes([port[0], port[1]])).collect();
+        let (ports, _) = reader.take(cores * 2)?.as_chunks();
+        let ports = ports.iter().copied().map(u16::from_le_bytes).collect();
         Some(Self {
             version,
             core,

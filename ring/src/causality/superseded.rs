@@ -118,7 +118,7 @@ impl SupersededToken {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SupersededWrites {
     /// Ascending by time, each write once. A write adds one before it drops the oldest.
-    tokens: SmallVec<[SupersededToken; MAX_TOKENS + 1]>,
+    tokens: SmallVec<SupersededToken, { MAX_TOKENS + 1 }>,
     /// The newest token that was dropped because of [`MAX_TOKENS`]; 0 if that no longer matters.
     forgotten: Hlc,
     /// The latest expiry of a superseded sibling; 0 unless it is later than those of the siblings.

@@ -12,7 +12,7 @@ const INLINE_ENTRIES: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Hash)]
 pub struct VersionVector {
     /// Inline up to one entry per replica and one spare; allocating them was 1 % of a write.
-    entries: SmallVec<[Dot; INLINE_ENTRIES]>,
+    entries: SmallVec<Dot, INLINE_ENTRIES>,
 }
 
 impl VersionVector {
@@ -22,7 +22,7 @@ impl VersionVector {
 
     /// `entries` must ascend strictly by actor and have counters from 1.
     pub(crate) fn from_sorted(entries: impl IntoIterator<Item = Dot>) -> Self {
-        let entries: SmallVec<_> = entries.into_iter().collect();
+        let entries: SmallVec<_, _> = entries.into_iter().collect();
         debug_assert!(entries.is_sorted_by(|a: &Dot, b| a.actor < b.actor));
         Self { entries }
     }
@@ -34,7 +34,9 @@ impl VersionVector {
             return Self::from_sorted(encoded.iter().map(Dot::from_bytes));
         }
         let read = |at| Dot::from_bytes(encoded.get(at).unwrap_or(&[0; DOT_BYTES]));
-        Self { entries: SmallVec::from_buf_and_len(std::array::from_fn(read), encoded.len()) }
+        let mut entries = SmallVec::inline::<INLINE_ENTRIES>(std::array::from_fn(read));
+        entries.truncate(encoded.len());
+        Self { entries }
     }
 
     /// The highest counter seen of an actor; 0 if none.

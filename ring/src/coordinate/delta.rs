@@ -61,7 +61,7 @@ impl<'a> BlockIndex<'a> {
     fn new(base: &'a [u8]) -> Self {
         let slots = (2 * base.len() / BLOCK_BYTES).next_power_of_two();
         let mut index = BlockIndex { base, offsets: vec![0; slots] };
-        for (number, block) in base.chunks_exact(BLOCK_BYTES).enumerate() {
+        for (number, block) in base.as_chunks::<BLOCK_BYTES>().0.iter().enumerate() {
             let slot = index.find_slot(block);
             index.offsets[slot] = number * BLOCK_BYTES;
         }

@@ -166,7 +166,7 @@ impl PlacementTable {
     /// preference list, then every other node with a weight, those on racks without a replica
     /// before the others. A split does not change them, so reads still find the hinted copies.
     pub fn rank_fallbacks(&self, subpartition: Subpartition, n: u8) -> Vec<NodeId> {
-        let listed: SmallVec<[_; 8]> = self.list(subpartition).collect();
+        let listed: SmallVec<_, 8> = self.list(subpartition).collect();
         let replicas = &listed[..usize::from(n).min(listed.len())];
         if replicas.len() == self.nodes.len() {
             return Vec::new();

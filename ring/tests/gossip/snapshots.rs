@@ -14,9 +14,9 @@ fn whole_cluster_restarts_from_its_snapshots() {
     let next = table.rebalance(Epoch(7), table.nodes()[..2].to_vec()).unwrap();
     cluster.nodes[0].adopt_topology(Topology::first(next));
     cluster.await_convergence(10);
-    for n in 0..5 {
+    for (n, running) in cluster.nodes.iter_mut().enumerate() {
         let mut stored = Vec::new();
-        cluster.nodes[n].encode_snapshot(&mut stored);
+        running.encode_snapshot(&mut stored);
         let restarted =
             Member { version: MemberVersion { generation: 200, revision: 1 }, ..build_member(n) };
         let truncated = Gossip::restore(restarted.clone(), build_config(3), &stored[1..]);
@@ -32,7 +32,7 @@ fn whole_cluster_restarts_from_its_snapshots() {
         );
         let other = Gossip::restore(restarted, build_config(2), &stored);
         assert_eq!(other.err(), Some(SnapshotError::OtherCluster));
-        cluster.nodes[n] = node;
+        *running = node;
     }
     cluster.await_convergence(10);
     let names: Vec<_> = cluster.nodes[4].keyspaces().map(|k| k.name.as_str()).collect();

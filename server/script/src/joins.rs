@@ -13,8 +13,10 @@ use crate::{Run, Stop};
 const MAX_FORMAT_VALUES: usize = 7900;
 const CONVERSION_STEPS: u64 = 16;
 
+type Change = fn(&mut [u8]);
+
 pub(crate) fn replace_in_strings(lua: &Lua, library: &Table, run: &Rc<Run>) -> mlua::Result<()> {
-    let changes: [(_, fn(&mut [u8])); 3] = [
+    let changes: [(_, Change); 3] = [
         ("upper", <[u8]>::make_ascii_uppercase),
         ("lower", <[u8]>::make_ascii_lowercase),
         ("reverse", <[u8]>::reverse),

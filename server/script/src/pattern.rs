@@ -228,8 +228,8 @@ impl Search<'_> {
                 Item::Repeat(number) => {
                     let Capture { range, is_position } = self.captures[number].clone();
                     self.budget.spend_on_bytes(range.len())?;
-                    Some(range.len())
-                        .filter(|_| !is_position && rest.starts_with(&self.text[range]))
+                    let bytes = range.len();
+                    (!is_position && rest.starts_with(&self.text[range])).then_some(bytes)
                 }
                 Item::End => rest.is_empty().then_some(0),
             };

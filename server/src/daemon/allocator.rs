@@ -7,17 +7,14 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam_utils::CachePadded;
-use libmimalloc_sys::{mi_malloc, mi_option_set_default, mi_option_t};
+use libmimalloc_sys::{
+    mi_malloc, mi_option_allow_thp, mi_option_purge_delay, mi_option_set_default,
+};
 use mimalloc::MiMalloc;
 
 use super::huge_blocks::{self, MAX_ORDINARY_BYTES};
 use super::resident::{self, MAX_RETAINED_BLOCK_BYTES};
 
-/// `mi_option_purge_delay`, which the bindings lack: milliseconds until unused memory returns to
-/// the system; never if negative.
-const PURGE_DELAY_OPTION: mi_option_t = 15;
-/// `mi_option_allow_thp`, which the bindings lack: whether new arenas ask for huge pages.
-const HUGE_PAGES_OPTION: mi_option_t = 43;
 /// Memory grows through blocks, memtable chunks and buffers. A block ends before the entry that
 /// would exceed its size, so it can have as little as half of that.
 const MIN_COUNTED_BYTES: usize = 2048;
@@ -46,9 +43,8 @@ thread_local! {
 /// Call it before other threads start.
 #[allow(unsafe_code)]
 pub(super) fn disable_purge() {
-    // SAFETY: the option exists (a test below checks its default), and no other thread runs that
-    // could change options at the same time.
-    unsafe { mi_option_set_default(PURGE_DELAY_OPTION, -1) };
+    // SAFETY: no other thread runs that could change options at the same time.
+    unsafe { mi_option_set_default(mi_option_purge_delay, -1) };
 }
 
 /// Leaves it to [`prefault`](super::prefault) to ask for huge pages. That thread may fall behind,
@@ -59,7 +55,7 @@ pub(super) fn disable_purge() {
 #[allow(unsafe_code)]
 pub(super) fn disable_huge_pages() {
     // SAFETY: as in `disable_purge`.
-    unsafe { mi_option_set_default(HUGE_PAGES_OPTION, 0) };
+    unsafe { mi_option_set_default(mi_option_allow_thp, 0) };
 }
 
 /// Bytes in allocations of at least 2 KiB, except for [`huge_blocks`].
@@ -165,20 +161,7 @@ unsafe impl GlobalAlloc for Allocator {
 mod tests {
     use std::slice;
 
-    use libmimalloc_sys::mi_option_get;
-
     use super::*;
-
-    #[test]
-    #[allow(unsafe_code)]
-    fn purge_delay_option_has_its_known_number() {
-        // SAFETY: no other test of this program changes this option.
-        let purge_delay = || unsafe { mi_option_get(PURGE_DELAY_OPTION) };
-        // The options before and after it have the default 0.
-        assert_eq!(purge_delay(), 1000, "the options of mimalloc or their defaults have changed");
-        disable_purge();
-        assert_eq!(purge_delay(), -1);
-    }
 
     #[test]
     #[allow(unsafe_code)]

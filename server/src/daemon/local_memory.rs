@@ -3,9 +3,10 @@
 //! The kernel takes a page from the node of the thread that first touches it. That suffices if the
 //! allocator passes no memory between nodes, and no thread populates pages for another node.
 
-use std::ffi::{c_int, c_void};
 use std::ops::Range;
 use std::ptr::null_mut;
+
+use libmimalloc_sys::mi_manage_os_memory_ex;
 
 use super::{prefault, resident};
 use crate::config::memory::read_memory_limit;
@@ -14,21 +15,6 @@ use crate::rt::log_line;
 
 /// The allocator splits memory into arenas of 16 GiB, and has room for 160 of them.
 const MAX_RESERVED_BYTES: u64 = 2 << 40;
-
-// The bindings lack it with the features that we use.
-#[allow(unsafe_code)]
-unsafe extern "C" {
-    fn mi_manage_os_memory_ex(
-        start: *mut c_void,
-        bytes: usize,
-        is_committed: bool,
-        is_pinned: bool,
-        is_zero: bool,
-        numa_node: c_int,
-        is_exclusive: bool,
-        arena_id: *mut *mut c_void,
-    ) -> bool;
-}
 
 /// Call it before the cores start.
 pub(super) fn prepare_memory(core_cpus: &[usize], sized_bytes: u64) {

@@ -121,7 +121,7 @@ async fn close_gap<E: RelayEnv>(
 /// Compares all partitions once per repair interval, which finds what this region has lost. Never
 /// returns.
 pub(super) async fn run_rounds<E: RelayEnv>(inflow: &Inflow<'_, E>) {
-    for round in 1_usize.. {
+    for round in 1..usize::MAX {
         let Ok(route) = inflow.open_route() else {
             inflow.env.sleep(CONFIRMATION_DELAY).await;
             continue;

@@ -61,7 +61,9 @@ impl MutateArgs {
             (OperationArg::Remove, [_, ..]) => Mutation::remove_members(operands),
             (OperationArg::Assign, [value]) => Mutation::assign(*value),
             (OperationArg::AssignFields, [_, ..]) if operands.len().is_multiple_of(2) => {
-                Mutation::assign_fields(operands.chunks_exact(2).map(|pair| (pair[0], pair[1])))
+                Mutation::assign_fields(
+                    operands.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])),
+                )
             }
             (OperationArg::RemoveFields, [_, ..]) => Mutation::remove_fields(operands),
             (OperationArg::Touch, []) => MutationOp::Touch.into(),

@@ -95,7 +95,7 @@ impl Sender {
     pub fn new(client: Client, is_durable: bool, compressible_percent: u8) -> Sender {
         let mut values = vec![0; VALUE_POOL_BYTES];
         Random::new(1).fill(&mut values);
-        for hundred in values.chunks_exact_mut(100) {
+        for hundred in values.as_chunks_mut::<100>().0 {
             hundred[..usize::from(compressible_percent.min(100))].fill(0);
         }
         let durability = if is_durable { Durability::Durable } else { Durability::Buffered };

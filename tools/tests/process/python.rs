@@ -14,7 +14,7 @@ fn python_client_passes_its_tests() {
         .env("CORONET", env!("CARGO_BIN_EXE_coronet"))
         .env("NODE_ADDRESSES", find_free_addresses::<5>().join(","))
         .output()
-        .expect("cannot run python3: install Python 3.11 or newer");
+        .expect("cannot run python3: install Python 3.15 or newer");
     let report = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{report}");
     assert!(report.lines().any(|line| line == "OK"), "tests were skipped: {report}");

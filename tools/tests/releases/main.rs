@@ -33,7 +33,7 @@ fn run_python(args: &[&str]) {
         .args(args)
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/release"))
         .output()
-        .expect("cannot run python3: install Python 3.11 or newer");
+        .expect("cannot run python3: install Python 3.15 or newer");
     let report = [output.stdout, output.stderr].concat();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&report));
 }

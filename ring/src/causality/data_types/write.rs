@@ -504,7 +504,7 @@ impl<'a> TypedWrite<'a> {
             expiry,
             value: &encode_state(&self.state),
         };
-        let mut siblings = SmallVec::<[SiblingRef<'_>; 1]>::from_buf([own]);
+        let mut siblings = SmallVec::<SiblingRef<'_>, 1>::inline([own]);
         let mut superseded = self.stored.superseded();
         for old in self.stored.siblings() {
             match self.is_concurrent_plain_value(&old) {

@@ -32,7 +32,7 @@ pub struct SiblingRef<'a> {
 }
 
 /// The siblings of a new object, inline up to 4: two colliding writes and their twins.
-pub(in crate::causality) type SiblingList<'a> = SmallVec<[SiblingRef<'a>; 4]>;
+pub(in crate::causality) type SiblingList<'a> = SmallVec<SiblingRef<'a>, 4>;
 
 impl<'a> SiblingRef<'a> {
     /// The sibling has passed [`skip_sibling`].

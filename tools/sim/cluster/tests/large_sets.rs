@@ -80,8 +80,8 @@ fn each_replica_logs_patches_and_replays_them() {
     let mut script = Script::start_without_stale_nodes();
     add_members(&script, 0..60, Quorum::ALL);
     (60..70).for_each(|member| add_members(&script, member..=member, Quorum::ALL));
-    for host in 0..3 {
-        let disk = script.world.hosts[host].env.disk();
+    for (host, machine) in script.world.hosts[..3].iter().enumerate() {
+        let disk = machine.env.disk();
         let mut short_patches = 0;
         for path in
             disk.files().iter().filter(|path| path.extension().is_some_and(|it| it == "wal"))

@@ -82,7 +82,7 @@ struct RunningRequest {
     coordinator: Coordinator,
     /// The key of the request's entry in [`Coordinators::timers`].
     next_tick: Option<Micros>,
-    pending_rpcs: SmallVec<[u64; 4]>,
+    pending_rpcs: SmallVec<u64, 4>,
     /// Approximate size of the key, the value and the received copies.
     bytes: usize,
     /// Size of the client's request until it has its reply, then 0.

@@ -223,9 +223,7 @@ impl<E: NodeEnv> Schema<E> {
                 let awaited = members.keyspace(id).and_then(|it| match request.action {
                     KeyspaceAction::Create => Some(Awaited::Keyspace),
                     _ if !is_switch_requested(request, it) => Some(Awaited::Version(it.version)),
-                    _ => {
-                        Some(Awaited::Order(it.version)).filter(|_| !seeded(Bug::SwitchNotAwaited))
-                    }
+                    _ => (!seeded(Bug::SwitchNotAwaited)).then_some(Awaited::Order(it.version)),
                 });
                 match awaited {
                     Some(it) => {

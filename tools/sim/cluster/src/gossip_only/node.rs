@@ -106,7 +106,7 @@ impl GossipNode {
 
     async fn run(&self, network: &Rc<GossipNetwork>) {
         self.env.sleep(Duration::from_micros(self.env.random() % ROUND_MICROS)).await;
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             self.run_round(network);
             if round % STORE_INTERVAL_ROUNDS == 0 && self.has_unstored_changes.get() {
                 self.store_view();

@@ -14,7 +14,7 @@ pub(super) struct PackedFile {
 
 impl PackedFile {
     pub fn new(content: &[u8]) -> Self {
-        let chunks = content.chunks(CHUNK_BYTES).map(|it| lz4_flex::compress(it)[..].into());
+        let chunks = content.chunks(CHUNK_BYTES).map(|it| lz4_flex::block::compress(it)[..].into());
         PackedFile { len: content.len(), chunks: chunks.collect() }
     }
 
@@ -27,7 +27,10 @@ impl PackedFile {
         let chunks = &self.chunks[range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES)];
         let mut bytes = vec![0; chunks.len() * CHUNK_BYTES];
         for (chunk, into) in chunks.iter().zip(bytes.chunks_mut(CHUNK_BYTES)) {
-            assert!(lz4_flex::decompress_into(chunk, into).is_ok(), "a packed file is damaged");
+            assert!(
+                lz4_flex::block::decompress_into(chunk, into).is_ok(),
+                "a packed file is damaged"
+            );
         }
         bytes.drain(..range.start % CHUNK_BYTES);
         bytes.truncate(range.len());
