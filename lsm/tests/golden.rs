@@ -1,9 +1,9 @@
 //! Pins the on-disk formats: `golden/current` holds the files of one engine.
 //!
-//! An engine must open these files and read what was written to them, and must still write the
-//! same bytes. They belong to release 4d45d51d: never edit, replace or remove them. A new format
-//! gets a new directory beside them, which `CORONET_GOLDEN_OUT=DIR` writes; the writer is then
-//! compared with that one, and both must open.
+//! They belong to release 4d45d51d: never edit, replace or remove them. `golden/lz4_flex_1` has
+//! those that differ with today's compressor. An engine must open both sets and read what was
+//! written to them, and must write the same bytes as the latter. A new format gets a new directory
+//! beside them, which `CORONET_GOLDEN_OUT=DIR` writes.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
 use crate::golden_support;
@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 const DIR: &str = "/data/engine";
+const DIRS: &[&str] = &["current", "lz4_flex_1"];
 
 /// Writes to the default keyspace: the first `FLUSHED_WRITES` are in an SSTable, the others in the
 /// WAL.
@@ -87,9 +88,11 @@ fn write_current_files() -> Files {
     files.filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0)).collect()
 }
 
-fn read_golden_files() -> Files {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/current");
-    let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+/// Files of later directories replace those of earlier ones.
+fn read_golden_files(dirs: &[&str]) -> Files {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let entries = dirs.iter().flat_map(|dir| std::fs::read_dir(root.join(dir)).unwrap());
+    let paths = entries.map(|entry| entry.unwrap().path());
     let files = paths.map(|path| {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         (name, std::fs::read(path).unwrap())
@@ -111,11 +114,15 @@ async fn copy_files_to_disk(env: &SimEnv, files: &Files) {
 
 #[test]
 fn golden_files_open_with_their_recorded_contents() {
-    let files = read_golden_files();
+    check_contents(&read_golden_files(&DIRS[..1]));
+    check_contents(&read_golden_files(DIRS));
+}
+
+fn check_contents(files: &Files) {
     let sim = Sim::new(5);
     let env = sim.node_env("node");
     sim.block_on(async {
-        copy_files_to_disk(&env, &files).await;
+        copy_files_to_disk(&env, files).await;
         let engine = Engine::open(env.clone(), Path::new(DIR), build_options()).await.unwrap();
         let mut found = Contents::new();
         let mut scan = engine.scan(ScanRange::default()).await.unwrap();
@@ -141,7 +148,7 @@ fn engine_writes_the_golden_bytes() {
         }
         return;
     }
-    let golden = read_golden_files();
+    let golden = read_golden_files(DIRS);
     assert!(written.keys().eq(golden.keys()), "{:?}, not {:?}", written.keys(), golden.keys());
     for (name, bytes) in &written {
         let mismatch = bytes.iter().zip(&golden[name]).position(|(new, old)| new != old);

@@ -67,7 +67,8 @@ mod tests {
         unsafe {
             let used = [(); 4].map(|()| allocate_zeroed(layout(28)));
             used.into_iter().for_each(|block| MiMalloc.dealloc(block, layout(28)));
-            let blocks = [(); 4].map(|()| allocate(layout(16)));
+            // Other tests free memory too, which may be used first.
+            let blocks = [(); 128].map(|()| allocate(layout(16)));
             let block = blocks.into_iter().find(|block| used.contains(block)).expect("a reuse");
             assert_eq!(libc::mincore(block.add(18 << 20).cast(), 8 << 20, pages.as_mut_ptr()), 0);
             blocks.into_iter().for_each(|block| MiMalloc.dealloc(block, layout(16)));

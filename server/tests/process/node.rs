@@ -161,10 +161,14 @@ fn dev_cluster_serves_and_ends_with_its_parent() {
     }
 }
 
+/// Leaves out small mappings: the allocator asks for huge pages for its own map, of 2.25 MiB.
 fn has_vm_flag(smaps_path: &str, flag: &str) -> bool {
     let text = std::fs::read_to_string(smaps_path).unwrap();
-    let mut lines = text.lines().filter(|line| line.starts_with("VmFlags:"));
-    lines.any(|line| line.split_ascii_whitespace().any(|word| word == flag))
+    let fields = |name| text.lines().filter_map(move |line| line.strip_prefix(name));
+    fields("Size:").zip(fields("VmFlags:")).any(|(size, flags)| {
+        let kib: u64 = size.trim_end_matches("kB").trim().parse().unwrap();
+        kib > 4096 && flags.split_ascii_whitespace().any(|word| word == flag)
+    })
 }
 
 /// The VmFlags `nh` and `hg` show memory without huge pages and with them.

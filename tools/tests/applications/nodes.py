@@ -87,7 +87,7 @@ class Nodes(AbstractContextManager["Nodes"]):
         if count > 1:
             self.settings["cluster_initial_nodes"] = ",".join(f"127.0.0.1:{port - 4}" for port in self.ports)
 
-    def __enter__(self) -> "Nodes":
+    def __enter__(self) -> Nodes:
         try:
             for port in self.ports:
                 self.start(port)

@@ -62,8 +62,5 @@ fn samples_hold_after_crashes_during_the_raise() {
 
 #[test]
 fn code_of_the_manual_runs_as_shown() {
-    // Cargo puts a test program beside the libraries.
-    let program = std::env::current_exe().unwrap();
-    let libraries = program.parent().unwrap().to_str().unwrap();
-    run_on_programs("../tests/releases/manual/run.py", &[libraries]);
+    run_on_programs("../tests/releases/manual/run.py", &[]);
 }

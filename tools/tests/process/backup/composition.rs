@@ -89,7 +89,7 @@ fn restored_copy_is_paired_with_its_source_only_on_request() {
         expect_failure(home, &format!("region add other {other} --yes"), 2, "--from-region");
     }
     wait_until("the region is added", || {
-        run_coronet(east, &["region", "add", "west", west, "--merge"]).status.success()
+        run_coronet(east, &["region", "add", "west", west, "--merge", "--yes"]).status.success()
     });
 }
 

@@ -153,7 +153,9 @@ fn backup_succeeds_again_once_the_loss_of_a_block_is_accepted() {
         expect_failure(addr, "scrub --rate 1GiB/s --now --wait", 8, "");
         run_line(addr, "accept-loss --yes");
         run_line(addr, "scrub --rate 0");
-        run_line(addr, &create);
+        wait_until("the node is rebuilt", || {
+            run_coronet(addr, &create.split(' ').collect::<Vec<_>>()).status.success()
+        });
         run_line(addr, &format!("restore {repository} --only default --into {kind}"));
         assert_same_contents(&read_contents(addr, kind, ""), &read_samples(addr));
     }

@@ -105,7 +105,7 @@ fn keyspace_is_usable_on_all_nodes_with_its_own_settings() {
         b.put_with(b"both", b"2", &after).unwrap();
         let found = b.get_with(b"both", &with_strict_quorum().r(Quorum(3))).unwrap();
         assert_eq!(found.siblings.len(), siblings, "{name}");
-        assert_eq!(found.value().unwrap(), Some(&b"2"[..]), "{name}");
+        assert_eq!(found.newest_value(), Some(&b"2"[..]), "{name}");
     }
     // A causal context is valid only in its keyspace.
     let context = first.keyspace("carts").get(b"warm").unwrap().context;

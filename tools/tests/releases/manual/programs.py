@@ -51,23 +51,25 @@ def complete_rust(code: str) -> str:
     return code if "fn main(" in code else RUST_CONTEXT.replace("FRAGMENT", code)
 
 
-def find_libraries(deps: Path) -> list[str]:
+def find_libraries(build: Path) -> list[str]:
     """Cargo may have left several builds of a crate. The newest client has today's source, and names its tokio."""
-    client = max(deps.glob("libcoronet_net-*.rlib"), key=os.path.getmtime, default=None)
+    client = max(build.glob("coronet-net/*/out/libcoronet_net-*.rlib"), key=os.path.getmtime, default=None)
     if client is None:
-        sys.exit(f"{deps} lacks the crate coronet-net: build the workspace")
+        sys.exit(f"{build} lacks the crate coronet-net: build the workspace")
     metadata = client.with_suffix(".rmeta").read_bytes()
-    tokio = next(path for path in deps.glob("libtokio-*.rlib") if path.stem.split("-")[1].encode() in metadata)
-    return [f"-Ldependency={deps}", f"--extern=coronet_net={client}", f"--extern=tokio={tokio}"]
+    tokios = build.glob("tokio/*/out/libtokio-*.rlib")
+    tokio = next(path for path in tokios if path.stem.split("-")[1].encode() in metadata)
+    directories = [f"-Ldependency={path}" for path in build.glob("*/*/out")]
+    return [*directories, f"--extern=coronet_net={client}", f"--extern=tokio={tokio}"]
 
 
-def compile_rust(sources: dict[str, str], deps: Path, program: Path) -> None:
+def compile_rust(sources: dict[str, str], build: Path, program: Path) -> None:
     """The variable MODULE of `program` names the source whose `main` it runs."""
     text = "".join(f"mod {name} {{\n{code}\npub fn run() {{ main().unwrap() }}\n}}\n" for name, code in sources.items())
     arms = "".join(f'"{name}" => {name}::run(),\n' for name in sources)
     text += f"fn main() {{ match std::env::var(\"MODULE\").unwrap().as_str() {{\n{arms} _ => unreachable!() }} }}\n"
     source = program.with_suffix(".rs")
     source.write_text(text)
-    flags = ["--edition=2024", "-Dwarnings", "-Aunused", "-Cstrip=debuginfo", *find_libraries(deps)]
+    flags = ["--edition=2024", "-Dwarnings", "-Aunused", "-Cstrip=debuginfo", *find_libraries(build)]
     if subprocess.run([os.environ.get("RUSTC", "rustc"), *flags, source, "-o", program]).returncode:
         sys.exit("the Rust code of the manual does not compile")

@@ -252,7 +252,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("coronet", type=Path)
     parser.add_argument("coronetd", type=Path)
-    parser.add_argument("deps", type=Path, help="the directory with the libraries that cargo has built")
     parser.add_argument("--port", type=int, default=30_100, help=f"look for {PORTS} free ports from this one on")
     args = parser.parse_args()
     pages = [list(read_examples(ROOT / "docs/using" / page)) for page in PAGES]
@@ -263,7 +262,7 @@ def main() -> None:
     with TemporaryDirectory() as directory, ExitStack() as cleanup:
         terminal = Terminal(Path(directory), args.coronet.resolve(), args.coronetd.resolve(), port)
         sources = {name: terminal.localize(read_rust(it)) for it in examples if (name := name_rust_module(it))}
-        compile_rust(sources, args.deps.resolve(), terminal.directory / "rust")
+        compile_rust(sources, args.coronet.resolve().with_name("build"), terminal.directory / "rust")
         reader = Reader(terminal, cleanup)
         for example in examples:
             started_at = time.monotonic()
