@@ -14,10 +14,11 @@ use crate::compaction::TombstoneShare;
 use crate::engine::{FloorChange, Health, ImmutableMemtable, KeyspaceTree, try_share_blob};
 use crate::env::Env;
 use crate::output::{Output, WrittenTable};
+use crate::pacing::Work;
 use crate::signal::Signal;
 use crate::version::set::{Change, FlushedMemtable};
 use crate::version::{PlacedTable, RunId};
-use crate::{EntryKind, EntryRef, Error, Memtable, Millis, Pos, Result, TableId};
+use crate::{EntryKind, EntryRef, Error, Memtable, Millis, Pos, Result, Seq, TableId};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -44,6 +45,8 @@ pub(crate) struct Flusher {
     pub health: Health,
     /// The SSTable that is being written, and so the number of its run.
     pub pending_table: Cell<Option<TableId>>,
+    /// A caller waits for the memtables up to this entry.
+    awaited_through: Cell<Seq>,
     /// The task waits without a timer.
     is_idle: Cell<bool>,
 }
@@ -152,6 +155,7 @@ impl<E: Env> KeyspaceTree<E> {
         self.check_readable()?;
         self.rotate_memtable();
         let Some(target) = self.memtables.borrow().immutable_through() else { return Ok(()) };
+        self.flusher.awaited_through.set(target);
         let failures = self.flush_health().failures();
         loop {
             let epoch = self.progress.epoch();
@@ -243,7 +247,13 @@ impl<E: Env> KeyspaceTree<E> {
         let memtable = &immutable.table;
         let output = Output::create(self, id, 0).await?;
         let next = memtable.borrow().first();
-        let mut flush = TableFlush { output, now: self.engine.purge_time(), next, previous: None };
+        let mut flush = TableFlush {
+            output,
+            now: self.engine.purge_time(),
+            next,
+            previous: None,
+            unpaced_bytes: 0,
+        };
         while flush.next.is_some() {
             let pause = flush.push_slice(&memtable.borrow())?;
             match pause {
@@ -251,13 +261,23 @@ impl<E: Env> KeyspaceTree<E> {
                 Pause::Drain => flush.output.drain().await?,
                 Pause::LargeValue(pos) => flush.add_blob(self, memtable, pos).await?,
             }
-            self.env.coop().await;
+            let bytes = std::mem::take(&mut flush.unpaced_bytes);
+            self.engine
+                .pause_after(Work::Flush, self.compute_flush_urgency(immutable), bytes)
+                .await;
             self.extend_reserve_release(self.flush_health());
             if self.closing.get() {
                 return Err(Error::Closed);
             }
         }
         flush.output.finish(self, immutable.written).await
+    }
+
+    /// From 0 to 1: a flush has to end before the next memtable is full.
+    fn compute_flush_urgency(&self, memtable: &ImmutableMemtable) -> f64 {
+        let is_awaited = memtable.last <= self.flusher.awaited_through.get()
+            || self.memtables.borrow().immutable_count() > 1;
+        if is_awaited { 1.0 } else { self.engine.memory_fill().min(1.0).powi(2) }
     }
 }
 
@@ -276,6 +296,8 @@ struct TableFlush<E: Env> {
     now: Millis,
     next: Option<Pos>,
     previous: Option<Pos>,
+    /// Bytes written since the last call of the pacer.
+    unpaced_bytes: usize,
 }
 
 impl<E: Env> TableFlush<E> {
@@ -294,6 +316,7 @@ impl<E: Env> TableFlush<E> {
             if !is_shadowed {
                 memtable.prefetch_after(pos);
                 let entry = entry.expired_as_delete(self.now);
+                self.unpaced_bytes += entry.key.len() + entry.value.len();
                 if self.output.is_large(&entry) {
                     return Ok(Pause::LargeValue(pos));
                 }

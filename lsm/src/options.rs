@@ -47,9 +47,6 @@ pub struct Options {
     pub filter_prefix_bytes: u32,
     /// Compaction policy, unless [`crate::Engine::set_policy`] has stored another one.
     pub compaction: CompactionPolicy,
-    /// Average latency of commits and disk reads above which compactions are slowed, as far as the
-    /// compaction debt allows.
-    pub latency_target: Duration,
     /// Sorted runs in level 0 above which commits are delayed. Memtables count by their fill.
     pub l0_slowdown: usize,
     /// Sorted runs in level 0 at which commits are stalled: they run at the minimum rate.
@@ -100,7 +97,6 @@ impl Default for Options {
             filter_bits_per_key: 10,
             filter_prefix_bytes: 0,
             compaction: CompactionPolicy::leveled(),
-            latency_target: Duration::from_millis(5),
             l0_slowdown: 10,
             l0_stop: 12,
             cache_bytes: 256 << 20,

@@ -149,7 +149,11 @@ impl Compactor {
     /// for compaction.
     pub fn burst_left(&self, now: Nanos) -> Option<Duration> {
         let until = self.burst_until.get();
-        (self.manual_compactions.get() == 0 && now < until).then(|| until.since(now))
+        (!self.is_awaited() && now < until).then(|| until.since(now))
+    }
+
+    pub fn is_awaited(&self) -> bool {
+        self.manual_compactions.get() > 0
     }
 
     /// Counts a caller that waits for compaction until the guard is dropped.

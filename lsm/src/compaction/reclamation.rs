@@ -72,6 +72,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// See [`crate::Keyspace::reclaim_space`].
     pub async fn reclaim_space(&self) -> Result<()> {
+        let _manual = self.compactor.start_manual();
         let reclamation = &self.compactor.reclamation;
         let failures = self.compaction_health().failures();
         match self.flush().await {

@@ -10,6 +10,7 @@ use crate::cache::BlockCache;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::output::{Output, WrittenTable};
+use crate::pacing::{MIN_IO_BYTES, Work};
 use crate::read::{CursorOptions, MergeCursor, Source, open_run_source};
 use crate::version::set::Change;
 use crate::version::{LiveTable, OlderRuns, RunId, WriteTimes};
@@ -17,6 +18,7 @@ use crate::{EntryKind, EntryRef, Error, Millis, Result, TableId};
 use coronet_probe::{Mark, mark};
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// Key and value bytes compacted between two yields.
 const YIELD_BYTES: usize = 24 << 10;
@@ -69,6 +71,7 @@ struct Progress {
     dropped: u64,
     /// Bytes of the keys and values that were read.
     bytes: u64,
+    paused: Duration,
 }
 
 impl<E: Env> KeyspaceTree<E> {
@@ -103,7 +106,8 @@ impl<E: Env> KeyspaceTree<E> {
             stats.level_written_bytes[output_run.level] += written_bytes;
             stats.compaction_dropped += progress.dropped;
         });
-        self.wal.throttle().record_step(progress.bytes, self.env.now().since(started_at));
+        let time = self.env.now().since(started_at).saturating_sub(progress.paused);
+        self.wal.throttle().record_step(progress.bytes, time);
         let is_complete = progress.through.is_none();
         mark(if is_complete { Mark::CompactionDone } else { Mark::CompactionStep });
         Ok(is_complete)
@@ -134,7 +138,7 @@ impl<E: Env> KeyspaceTree<E> {
     ) -> Result<Progress> {
         let table_bytes = job.policy.tree().map_or(DEFAULT_TABLE_BYTES, |tree| tree.table_bytes);
         // Half of the pacer's limit, because several inputs read at about the same time.
-        let find_read_limit = || self.engine.max_io_bytes() / 2;
+        let find_read_limit = || (self.engine.max_io_bytes() / 2).max(MIN_IO_BYTES);
         let read_limit = Rc::new(Cell::new(find_read_limit()));
         let mut cursor = MergeCursor::new(open_sources(job, &self.cache, table_bytes, &read_limit));
         cursor.seek(&[]).await?;
@@ -155,7 +159,7 @@ impl<E: Env> KeyspaceTree<E> {
             dropped: 0,
             unpaced_bytes: 0,
         };
-        let mut bytes = 0;
+        let (mut bytes, mut paused) = (0, Duration::ZERO);
         let through = loop {
             read_limit.set(find_read_limit());
             match step.compact_entries(output.as_mut())? {
@@ -179,26 +183,22 @@ impl<E: Env> KeyspaceTree<E> {
                 Pause::End => break None,
             }
             bytes += step.unpaced_bytes as u64;
-            self.pace_compaction(std::mem::take(&mut step.unpaced_bytes)).await;
+            paused += self.pace_compaction(std::mem::take(&mut step.unpaced_bytes)).await;
             self.extend_reserve_release(self.compaction_health());
             if self.closing.get() {
                 return Err(Error::Closed);
             }
         };
-        Ok(Progress { through, dropped: step.dropped, bytes: bytes + step.unpaced_bytes as u64 })
+        bytes += step.unpaced_bytes as u64;
+        Ok(Progress { through, dropped: step.dropped, bytes, paused })
     }
 
-    /// Yields, and sleeps if the pacer requires a pause after `bytes`.
-    async fn pace_compaction(&self, bytes: usize) {
-        let now = self.env.now();
-        match self.wal.pacer().compute_pause(bytes, self.options().latency_target, now) {
-            Some(pause) => {
-                let micros = u64::try_from(pause.as_micros()).unwrap_or(u64::MAX);
-                self.stats.update(|stats| stats.compaction_paced_micros += micros);
-                self.env.sleep(pause).await;
-            }
-            None => self.env.coop().await,
-        }
+    /// Yields, or sleeps if the pacer requires a pause after `bytes`. Returns the pause.
+    async fn pace_compaction(&self, bytes: usize) -> Duration {
+        let urgency = if self.compactor.is_awaited() { 1.0 } else { self.wal.pacer().urgency() };
+        let pause = self.engine.pause_after(Work::Compaction, urgency, bytes).await;
+        self.stats.update(|stats| stats.compaction_paced_micros += pause.as_micros() as u64);
+        pause
     }
 }
 

@@ -5,6 +5,7 @@ use super::{Alerts, KeyspaceTree};
 use crate::cache::BlockCache;
 use crate::env::Env;
 use crate::memtable::ChunkPool;
+use crate::pacing::{Pace, Work};
 use crate::read::RecentLocations;
 use crate::scrub::ScrubSchedule;
 use crate::stats::{Counters, EngineStats};
@@ -18,6 +19,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// A manifest change that moves the WAL floor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -200,7 +202,26 @@ impl<E: Env> EngineInner<E> {
 
     /// The size of the next read or write of a flush or compaction.
     pub fn max_io_bytes(&self) -> usize {
-        self.wal.pacer().max_io_bytes(self.wal.throttle().pressure(), self.env.now())
+        self.compaction_pace().io_bytes
+    }
+
+    fn compaction_pace(&self) -> Pace {
+        self.pace(Work::Compaction, self.wal.pacer().urgency())
+    }
+
+    fn pace(&self, work: Work, urgency: f64) -> Pace {
+        self.wal.pacer().pace(work, urgency, self.wal.throttle().pressure(), self.env.now())
+    }
+
+    /// Yields after `bytes` of work, or sleeps if it is ahead of its pace. Returns the pause.
+    pub async fn pause_after(&self, work: Work, urgency: f64, bytes: usize) -> Duration {
+        let (pace, now) = (self.pace(work, urgency), self.env.now());
+        let pause = self.wal.pacer().compute_pause(pace, bytes, now, || self.env.random());
+        match pause {
+            Some(pause) => self.env.sleep(pause).await,
+            None => self.env.coop().await,
+        }
+        pause.unwrap_or_default()
     }
 
     pub fn is_memory_full(&self) -> bool {
@@ -287,7 +308,7 @@ impl<E: Env> EngineInner<E> {
         for tree in self.trees.borrow().values() {
             stats.add(&tree.stats());
         }
-        let rate = self.wal.pacer().rate(self.options.latency_target, self.env.now());
+        let rate = self.compaction_pace().rate;
         stats.compaction_limit_bytes_per_second = rate.map_or(0, |rate| rate as u64);
         stats.wal_segments = self.wal.segments_in_use() as u64;
         stats.obsolete_files = self.trash.len() as u64;

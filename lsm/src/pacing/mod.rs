@@ -9,18 +9,16 @@
 //!   pressure. The fill of the active memtable delays commits, too, while no further one may become
 //!   immutable. At 1 commits run at 256 KiB/s (*write stall*). They never stop: waiting writers would
 //!   reach their deadlines together, and a WAL that cannot be synced would go unnoticed.
-//! * [`Pacer`] slows compactions while commits and disk reads take longer than
-//!   [`Options::latency_target`](crate::Options::latency_target): from 256 MiB/s down to 4 MiB/s,
-//!   less so the more debt there is. Without foreground load compactions run unpaced. Debt also
-//!   raises their share of the core, because each run of level 0 costs every write a filter probe.
-//!   While point reads go to the disk, flushes and compactions use small operations, which grow only
-//!   once writers are slowed.
+//! * [`Pacer`] spaces the operations of flushes and compactions at 1.5 times the rate that the
+//!   recent writes need, and faster the more debt there is. On a core without requests they run
+//!   unpaced. Debt also raises their share of the core, because each run of level 0 costs every
+//!   write a filter probe.
 //!
 //! Debt that exists when the engine opens, or that a policy change causes, does not slow writers;
 //! only growth beyond it does ([`DebtTracker`]). All debt speeds up compactions, because it also
 //! slows reads.
 //!
-//! Invariants: flushes are never paced, since stalled writers wait for the memory that they free.
+//! Invariants: the WAL and point reads wait for no pause, and all pauses vanish as writers are slowed.
 //! Only the flush that would fill level 0 waits for compaction. Entries that a flush waits for are
 //! not delayed for memory, since the flush would then wait for itself. They are delayed for debt:
 //! with a memtable of writes in flight, all entries are such.
@@ -31,5 +29,5 @@ mod pacer;
 mod throttle;
 
 pub(crate) use debt::{CompactionDebt, DebtTracker, MAX_SLOWDOWN_RATIO, discount_ratio};
-pub(crate) use pacer::Pacer;
+pub(crate) use pacer::{MIN_IO_BYTES, Pace, Pacer, Work};
 pub(crate) use throttle::{WritePressure, WriteThrottle};

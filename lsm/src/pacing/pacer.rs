@@ -1,4 +1,4 @@
-//! Compaction pacing: the pause after each slice of a compaction, and the size of its I/O.
+//! Spaces the I/O of flushes and compactions evenly, so that a request waits behind one operation at most.
 
 use super::CompactionDebt;
 use crate::KeyspaceId;
@@ -7,85 +7,72 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Compaction rate at which pacing begins, bytes per second.
-const MAX_RATE: f64 = 256.0 * 1024.0 * 1024.0;
-/// Lowest compaction rate, bytes per second.
-const MIN_RATE: f64 = 4.0 * 1024.0 * 1024.0;
-/// Weight of a new latency in the moving average.
-const LATENCY_WEIGHT: f64 = 1.0 / 16.0;
-/// Latencies older than this no longer count.
-const LATENCY_MAX_AGE: Duration = Duration::from_millis(500);
-/// Pauses below 1 ms accumulate before the compaction sleeps.
-const MIN_PAUSE: Duration = Duration::from_millis(1);
-/// A paused compaction computes its rate again after at most 50 ms.
-const MAX_PAUSE: Duration = Duration::from_millis(50);
-/// Ratio of a level to its capacity from which compactions are not paced.
-const UNPACED_RATIO: f64 = 3.0;
-
-/// Largest flush or compaction I/O while point reads go to the disk, bytes: a point read queued
-/// behind it waits for all of it, and for that of the other cores.
-const MAX_IO_BYTES_WITH_READS: usize = 32 << 10;
-/// That size doubles with each such step of the pressure on writers.
+/// Lowest rate of flushes, and of compactions, bytes per second.
+const MIN_RATE: f64 = 16.0 * 1024.0 * 1024.0;
+/// Background work runs so many times as fast as the recent writes need.
+const HEADROOM: f64 = 1.5;
+/// Bytes that compactions read for each byte written, in a large tree.
+const COMPACTED_PER_WRITTEN: f64 = 8.0;
+/// The highest urgency doubles the rate so many times.
+const URGENT_DOUBLINGS: f64 = 4.0;
+/// The rate also doubles with each such step of the pressure on writers.
 const PRESSURE_PER_DOUBLING: f64 = 1.0 / 40.0;
-/// At the highest urgency, which inherited debt reaches without any pressure.
-const MIN_URGENT_DOUBLINGS: u32 = 3;
-/// Largest flush or compaction I/O while no point read goes to the disk, bytes: needs fewer
-/// operations per byte.
-const MAX_IO_BYTES: usize = 512 << 10;
-/// Largest flush or compaction I/O under debt or with full memtables, bytes. On a saturated core each
-/// operation waits for a turn of the event loop, so small ones limit compactions to 20 MB/s.
-const MAX_URGENT_IO_BYTES: usize = 2 << 20;
-/// Halfway from the debt that starts a compaction to the debt that slows writers.
-const MIN_URGENCY_FOR_LARGE_IO: f64 = 0.5;
+/// Ratio of a level to its capacity at the highest urgency.
+const URGENT_RATIO: f64 = 3.0;
+/// The time over which the rate of writes is averaged.
+const WRITE_WINDOW: Duration = Duration::from_secs(1);
+/// After so long without a commit or a point read from disk, nothing is paced.
+const IDLE_TIME: Duration = Duration::from_millis(500);
 
-/// Derives the compaction rate from foreground latency and debt.
+/// The kernel takes four times as long for a byte in operations of 32 KiB.
+pub(crate) const MIN_IO_BYTES: usize = 128 << 10;
+const IDLE_IO_BYTES: usize = 512 << 10;
+const MAX_IO_BYTES: usize = 2 << 20;
+/// On a saturated core each operation waits for a turn of the event loop. So a higher rate takes larger operations, not more.
+const MAX_OPERATIONS_PER_SECOND: f64 = 1000.0;
+/// Shorter pauses accumulate.
+const MIN_PAUSE: Duration = Duration::from_micros(500);
+/// The rate may have risen meanwhile.
+const MAX_PAUSE: Duration = Duration::from_millis(50);
+
+/// What is paced. Each kind has one schedule for all keyspaces, because they share the disk.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Work {
+    Flush,
+    Compaction,
+}
+
+#[derive(Debug, Default)]
+struct Schedule {
+    /// Bytes since the last pause.
+    bytes: Cell<usize>,
+    /// When the work so far should have ended.
+    due: Cell<Nanos>,
+}
+
+/// Derives the rate of background work from the recent writes and the debt.
 #[derive(Debug, Default)]
 pub(crate) struct Pacer {
-    /// Moving average of commits and disk reads, microseconds.
-    latency: Cell<f64>,
-    latency_at: Cell<Nanos>,
-    last_disk_read: Cell<Option<Nanos>>,
-    /// Urgency of each keyspace, from 0 (no debt) to 1 (compactions must not be paced). The highest
-    /// applies to all, because the compactions compete for one disk.
+    /// A sum that decays over [`WRITE_WINDOW`], as of `last_request`.
+    written_bytes: Cell<f64>,
+    last_request: Cell<Option<Nanos>>,
+    /// Urgency of each keyspace, from 0 (no debt) to 1 (debt that slows writers).
     urgencies: RefCell<BTreeMap<KeyspaceId, f64>>,
-    accumulated_pause: Cell<Duration>,
+    max_urgency: Cell<f64>,
+    schedules: [Schedule; 2],
 }
 
 impl Pacer {
-    /// Records the latency of a commit.
-    pub fn record_latency(&self, micros: u64, now: Nanos) {
-        let is_recent = now.since(self.latency_at.get()) < LATENCY_MAX_AGE;
-        let average = if is_recent { self.latency.get() } else { 0.0 };
-        self.latency.set(average + (micros as f64 - average) * LATENCY_WEIGHT);
-        self.latency_at.set(now);
-    }
-
-    /// Records the latency of a point read that went to the disk.
-    pub fn record_disk_read(&self, micros: u64, now: Nanos) {
-        self.last_disk_read.set(Some(now));
-        self.record_latency(micros, now);
-    }
-
-    /// Maximum number of bytes that a flush or compaction may read or write in one operation.
-    /// `pressure` is that of the [throttle](super::WriteThrottle::pressure).
-    pub fn max_io_bytes(&self, pressure: f64, now: Nanos) -> usize {
-        let has_reads =
-            self.last_disk_read.get().is_some_and(|last| now.since(last) < LATENCY_MAX_AGE);
-        if has_reads {
-            let most = (MAX_URGENT_IO_BYTES / MAX_IO_BYTES_WITH_READS).ilog2();
-            let least = if self.urgency() < 1.0 { 0 } else { MIN_URGENT_DOUBLINGS };
-            MAX_IO_BYTES_WITH_READS
-                << ((pressure / PRESSURE_PER_DOUBLING) as u32).clamp(least, most)
-        } else if pressure > 0.0 || self.urgency() >= MIN_URGENCY_FOR_LARGE_IO {
-            MAX_URGENT_IO_BYTES
-        } else {
-            MAX_IO_BYTES
-        }
+    /// Records a commit group, or with 0 bytes a point read from disk.
+    pub fn record_request(&self, written_bytes: usize, now: Nanos) {
+        let elapsed = self.last_request.replace(Some(now)).map_or(WRITE_WINDOW, |it| now.since(it));
+        let left = (1.0 - elapsed.div_duration_f64(WRITE_WINDOW)).max(0.0);
+        self.written_bytes.update(|sum| sum * left + written_bytes as f64);
     }
 
     /// The highest urgency of all keyspaces, 0 to 1.
     pub fn urgency(&self) -> f64 {
-        self.urgencies.borrow().values().copied().fold(0.0, f64::max)
+        self.max_urgency.get()
     }
 
     /// Sets the debt of a keyspace whose writers are slowed above `l0_slowdown` runs in level 0.
@@ -93,125 +80,148 @@ impl Pacer {
         let trigger = debt.level0_trigger.min(l0_slowdown);
         let range = l0_slowdown.saturating_sub(trigger).max(1) as f64;
         let level0 = debt.level0_runs.saturating_sub(trigger) as f64 / range;
-        let deep = (debt.level_ratio - 1.0) / (UNPACED_RATIO - 1.0);
+        let deep = (debt.level_ratio - 1.0) / (URGENT_RATIO - 1.0);
         let urgency = level0.max(deep).clamp(0.0, 1.0);
         self.urgencies.borrow_mut().insert(keyspace, urgency);
+        self.update_max_urgency();
     }
 
     pub fn remove(&self, keyspace: KeyspaceId) {
         self.urgencies.borrow_mut().remove(&keyspace);
+        self.update_max_urgency();
     }
 
-    /// Bytes per second that compactions may process; `None`: no limit.
-    pub fn rate(&self, latency_target: Duration, now: Nanos) -> Option<f64> {
-        let strain = self.latency.get() / (latency_target.as_micros() as f64).max(1.0);
-        if strain <= 1.0 || now.since(self.latency_at.get()) >= LATENCY_MAX_AGE {
-            return None;
+    fn update_max_urgency(&self) {
+        self.max_urgency.set(self.urgencies.borrow().values().copied().fold(0.0, f64::max));
+    }
+
+    /// How fast `work` may proceed at this `urgency`, and this `pressure` of the [throttle](super::WriteThrottle::pressure).
+    pub fn pace(&self, work: Work, urgency: f64, pressure: f64, now: Nanos) -> Pace {
+        if self.last_request.get().is_none_or(|last| now.since(last) >= IDLE_TIME) {
+            return Pace { work, rate: None, io_bytes: IDLE_IO_BYTES };
         }
-        // Continuous at both ends: the full rate at strain 1 and at urgency 1.
-        let urgency = self.urgency();
-        let share = (1.0 / (strain * strain)).max(urgency * urgency);
-        (share < 1.0).then(|| (MAX_RATE * share).max(MIN_RATE))
+        let written = self.written_bytes.get() / WRITE_WINDOW.as_secs_f64();
+        let needed = match work {
+            Work::Flush => written,
+            Work::Compaction => written * COMPACTED_PER_WRITTEN,
+        };
+        let even_rate = (needed * HEADROOM).max(MIN_RATE);
+        let delay_doublings = pressure / PRESSURE_PER_DOUBLING;
+        let rate = even_rate * (urgency * URGENT_DOUBLINGS + delay_doublings).exp2();
+        // Debt that delays no writer yet is no reason to let reads wait longer.
+        let even_bytes = (even_rate / MAX_OPERATIONS_PER_SECOND).max(MIN_IO_BYTES as f64);
+        let bytes = even_bytes * delay_doublings.max(urgency.floor()).exp2();
+        Pace { work, rate: Some(rate), io_bytes: 1 << (bytes as usize).min(MAX_IO_BYTES).ilog2() }
     }
 
-    /// The pause that follows `bytes` of compaction, if one is due.
+    /// The pause that follows `bytes` of work, if one is due. `draw_random` keeps cores out of step.
     pub fn compute_pause(
         &self,
+        pace: Pace,
         bytes: usize,
-        latency_target: Duration,
         now: Nanos,
+        draw_random: impl FnOnce() -> u64,
     ) -> Option<Duration> {
-        let Some(rate) = self.rate(latency_target, now) else {
-            self.accumulated_pause.set(Duration::ZERO);
+        let rate = pace.rate?;
+        let schedule = &self.schedules[pace.work as usize];
+        let bytes = schedule.bytes.take() + bytes;
+        if bytes < pace.io_bytes {
+            schedule.bytes.set(bytes);
             return None;
-        };
-        let pause = self.accumulated_pause.get() + Duration::from_secs_f64(bytes as f64 / rate);
-        let is_due = pause >= MIN_PAUSE;
-        self.accumulated_pause.set(if is_due { Duration::ZERO } else { pause });
-        is_due.then(|| pause.min(MAX_PAUSE))
+        }
+        let jitter = 0.5 + f64::from(draw_random() as u8) / 255.0;
+        let time = Duration::from_secs_f64(bytes as f64 / rate * jitter).min(MAX_PAUSE);
+        // Work that is late does not catch up.
+        let due = schedule.due.get().after(time).max(now);
+        schedule.due.set(due);
+        Some(due.since(now)).filter(|pause| *pause >= MIN_PAUSE)
     }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pace {
+    work: Work,
+    /// Bytes per second; `None` on an idle core.
+    pub rate: Option<f64>,
+    /// The size of one write.
+    pub io_bytes: usize,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const TARGET: Duration = Duration::from_millis(2);
     const NOW: Nanos = Nanos(10_000_000_000);
+    const MIB: f64 = 1024.0 * 1024.0;
 
-    fn build_pacer(micros: u64, level0_runs: usize) -> Pacer {
+    /// Has taken writes at this rate for 10 s.
+    fn build_pacer(mib_per_second: usize) -> Pacer {
         let pacer = Pacer::default();
-        (0..200).for_each(|_| pacer.record_latency(micros, NOW));
-        let debt = CompactionDebt { level0_runs, level0_trigger: 4, ..CompactionDebt::default() };
-        pacer.set_debt(KeyspaceId::DEFAULT, &debt, 8);
-        pacer.set_debt(KeyspaceId(1), &CompactionDebt::default(), 8);
+        for ms in 1..=10_000 {
+            pacer.record_request((mib_per_second << 20) / 1000, Nanos(ms * 1_000_000));
+        }
         pacer
     }
 
+    fn compute_mib(pacer: &Pacer, work: Work, urgency: f64) -> f64 {
+        (pacer.pace(work, urgency, 0.0, NOW).rate.unwrap() / MIB).round()
+    }
+
     #[test]
-    fn rate_falls_smoothly_with_latency() {
-        let mut last = MAX_RATE;
-        for micros in (2_100..40_000).step_by(100) {
-            let rate = build_pacer(micros, 0).rate(TARGET, NOW).unwrap();
-            assert!((MIN_RATE..=last).contains(&rate), "{micros}: {rate}");
-            assert!(rate > last * 0.8, "{micros}: {rate} after {last}");
-            last = rate;
+    fn rate_follows_the_writes_above_a_floor() {
+        for (written, flushed, compacted) in [(0, 16.0, 16.0), (4, 16.0, 48.0), (20, 30.0, 240.0)] {
+            let pacer = build_pacer(written);
+            assert_eq!(compute_mib(&pacer, Work::Flush, 0.0), flushed);
+            assert_eq!(compute_mib(&pacer, Work::Compaction, 0.0), compacted);
         }
-        assert_eq!(last, MIN_RATE);
-        assert_eq!(build_pacer(1_900, 0).rate(TARGET, NOW), None);
     }
 
     #[test]
-    fn io_is_small_while_point_reads_go_to_disk() {
-        let pacer = build_pacer(50_000, 0);
-        assert_eq!(pacer.max_io_bytes(0.0, NOW), MAX_IO_BYTES, "slow commits do not count");
-        pacer.record_disk_read(100, NOW);
-        assert_eq!(pacer.max_io_bytes(0.0, NOW), MAX_IO_BYTES_WITH_READS);
-        assert_eq!(pacer.max_io_bytes(0.0, NOW.after(LATENCY_MAX_AGE)), MAX_IO_BYTES);
+    fn debt_of_any_keyspace_lifts_the_rate() {
+        let pacer = build_pacer(0);
+        let rates = [4, 6, 8, 20].map(|level0_runs| {
+            let debt = CompactionDebt { level0_runs, level0_trigger: 4, ..Default::default() };
+            pacer.set_debt(KeyspaceId::DEFAULT, &debt, 8);
+            pacer.set_debt(KeyspaceId(1), &CompactionDebt::default(), 8);
+            compute_mib(&pacer, Work::Compaction, pacer.urgency())
+        });
+        assert_eq!(rates, [16.0, 64.0, 256.0, 256.0]);
+        pacer.remove(KeyspaceId::DEFAULT);
+        assert_eq!(pacer.urgency(), 0.0);
     }
 
     #[test]
-    fn io_beside_point_reads_grows_only_with_debt_that_would_slow_writers() {
-        let pacer = build_pacer(100, 7);
-        assert_eq!(pacer.max_io_bytes(0.0, NOW), MAX_URGENT_IO_BYTES);
-        pacer.record_disk_read(100, NOW);
-        let kib = [0.0, 0.06, 0.16, 1.0].map(|pressure| pacer.max_io_bytes(pressure, NOW) >> 10);
-        assert_eq!(kib, [32, 128, 2048, 2048]);
-        let indebted = build_pacer(100, 8);
-        indebted.record_disk_read(100, NOW);
-        assert_eq!(indebted.max_io_bytes(0.0, NOW), 256 << 10);
+    fn operations_are_large_beside_point_reads_and_grow_with_writes_and_delays() {
+        let pacer = build_pacer(0);
+        let kib = [(0.9, 0.0), (1.0, 0.0), (1.0, 0.06), (0.0, 1.0)].map(|(urgency, pressure)| {
+            pacer.pace(Work::Compaction, urgency, pressure, NOW).io_bytes >> 10
+        });
+        assert_eq!(kib, [128, 256, 512, 2048]);
+        assert_eq!(build_pacer(100).pace(Work::Compaction, 0.0, 0.0, NOW).io_bytes, 1 << 20);
     }
 
     #[test]
-    fn io_is_large_while_full_memtables_slow_writers() {
-        assert_eq!(build_pacer(100, 0).max_io_bytes(0.1, NOW), MAX_URGENT_IO_BYTES);
+    fn pacing_ends_with_the_requests() {
+        let (pacer, later) = (build_pacer(4), NOW.after(IDLE_TIME));
+        let pace = pacer.pace(Work::Compaction, 0.0, 0.0, later);
+        assert_eq!(pacer.compute_pause(pace, 1 << 30, later, || 0), None);
+        assert_eq!(pace.io_bytes, IDLE_IO_BYTES);
     }
 
     #[test]
-    fn growing_debt_lifts_the_rate_despite_high_latency() {
-        let rates = (4..8).map(|runs| build_pacer(50_000, runs).rate(TARGET, NOW).unwrap());
-        assert!(rates.collect::<Vec<_>>().is_sorted());
-        assert_eq!(build_pacer(50_000, 8).rate(TARGET, NOW), None);
-    }
-
-    #[test]
-    fn pacing_ends_with_foreground_load() {
-        let slow = build_pacer(50_000, 0);
-        assert!(slow.rate(TARGET, NOW).is_some());
-        assert_eq!(slow.rate(TARGET, NOW.after(LATENCY_MAX_AGE)), None);
-    }
-
-    #[test]
-    fn short_pauses_accumulate_and_long_ones_are_cut() {
-        let pacer = build_pacer(50_000, 0);
-        let mut total = Duration::ZERO;
-        for _ in 0..1_000 {
-            let pause = pacer.compute_pause(1 << 10, TARGET, NOW).unwrap_or_default();
-            assert!(pause.is_zero() || (MIN_PAUSE..=MAX_PAUSE).contains(&pause));
-            total += pause;
+    fn one_pause_follows_each_operation_and_includes_its_time() {
+        let pacer = build_pacer(0);
+        let pace = pacer.pace(Work::Compaction, 0.0, 0.0, NOW);
+        let (mut now, mut pauses) = (NOW, Vec::new());
+        for slice in 0..1024 {
+            now = now.after(Duration::from_micros(200));
+            let pause = pacer.compute_pause(pace, 16 << 10, now, || slice / 8 * 37);
+            now = now.after(pause.unwrap_or_default());
+            pauses.extend(pause);
         }
-        let expected = Duration::from_secs_f64(f64::from(1_000 << 10) / MIN_RATE);
-        assert!(expected.abs_diff(total) < MIN_PAUSE * 2, "{total:?}");
-        assert_eq!(pacer.compute_pause(1 << 30, TARGET, NOW), Some(MAX_PAUSE));
+        assert_eq!(pauses.len(), 127);
+        assert!(pauses[0] != pauses[1], "{pauses:?}");
+        assert!((0.95..1.05).contains(&now.since(NOW).as_secs_f64()), "{now:?}");
+        assert_eq!(pacer.compute_pause(pace, 1 << 30, now, || 0), Some(MAX_PAUSE));
     }
 }

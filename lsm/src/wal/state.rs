@@ -321,7 +321,6 @@ impl<E: Env> WalInner<E> {
         let now = self.env.now();
         let micros = to_micros(now.since(opened_at));
         self.stats.update(|stats| stats.commit_latency.record(micros));
-        self.pacer.record_latency(micros, now);
     }
 
     /// Records a group of `len` bytes that was written from `buf`. Afterwards the active segment
@@ -336,7 +335,9 @@ impl<E: Env> WalInner<E> {
         if let Some(active) = &mut state.active_segment {
             active.written = written;
         }
-        self.throttle.record_commit(buf.len(), self.env.now());
+        let now = self.env.now();
+        self.throttle.record_commit(buf.len(), now);
+        self.pacer.record_request(buf.len(), now);
         if state.buffers.len() < MAX_POOLED_BUFFERS && buf.capacity() <= 2 * MAX_GROUP_BYTES {
             state.buffers.push(buf);
         }

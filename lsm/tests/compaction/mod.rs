@@ -314,13 +314,10 @@ fn preempting_compaction_never_overlaps_the_output_of_the_preempted_one() {
 }
 
 #[test]
-fn compaction_is_paced_while_commits_are_slow() {
+fn compaction_is_paced_beside_commits() {
     let sim = Sim::new(15);
     let env = sim.node_env("a");
-    // Every commit takes longer than the target.
-    let latency_target = Duration::from_micros(1);
-    let engine =
-        sim.block_on(open_engine(&env, Options { latency_target, ..build_level_0_options() }));
+    let engine = sim.block_on(open_engine(&env, build_level_0_options()));
     let model = sim.block_on(write_runs(&env, &engine));
     sim.block_on(engine.set_policy(build_one_run_policy())).unwrap();
     let start = engine.stats();

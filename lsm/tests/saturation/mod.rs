@@ -44,7 +44,6 @@ fn build_options(policy: CompactionPolicy) -> Options {
         max_wal_bytes: 8 << 20,
         block_bytes: 8 << 10,
         cache_bytes: 4 << 20,
-        latency_target: Duration::from_micros(120),
         ..Options::tiny()
     }
 }
