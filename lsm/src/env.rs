@@ -122,6 +122,11 @@ pub trait Env: Clone + 'static {
     /// [`TaskClass::Foreground`] at 1. Environments without shares ignore it.
     fn set_compaction_urgency(&self, _urgency: f64) {}
 
+    /// Whether the disk of `dir` is known to be less than half full. Does not wait for the disk.
+    fn is_disk_half_empty(&self, _dir: &Path) -> bool {
+        false
+    }
+
     /// Completes after at least `duration`.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()>;
 

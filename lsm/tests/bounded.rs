@@ -3,15 +3,16 @@
 use crate::engine_support::{make_key, make_value, open_engine, put_entry, write_batch};
 
 use coronet_lsm::{CompactionPolicy, KeyspaceId, Options, WriteBatch};
-use coronet_sim::Sim;
+use coronet_sim::{Faults, Sim};
 
 const KEYS: u64 = 4000;
 
 /// Bytes that compactions write per byte flushed, and the largest size as a multiple of the first,
 /// while each key is overwritten once on average and compactions keep up.
-fn overwrite_tree(policy: &str) -> (f64, f64) {
+fn overwrite_tree(policy: &str, capacity: Option<u64>) -> (f64, f64) {
     let sim = Sim::new(1);
     let env = &sim.node_env("a");
+    env.disk().set_faults(Faults { capacity, ..Faults::none() });
     let mut rng = sim.rng();
     sim.block_on(async {
         let compaction = Options::tiny_policy(policy).level0(2).sized(32 << 10, 64 << 10);
@@ -42,10 +43,14 @@ fn overwrite_tree(policy: &str) -> (f64, f64) {
 
 #[test]
 fn bounded_tree_writes_less_than_leveled_and_takes_less_space_than_lazy_leveled() {
-    let [bounded, lazy, leveled] = ["bounded", "lazy_leveled", "leveled"].map(overwrite_tree);
-    let all = format!("bounded {bounded:.2?}, lazy {lazy:.2?}, leveled {leveled:.2?}");
-    assert!(bounded.1 < 1.3 && lazy.1 > 1.4, "{all}");
-    assert!(bounded.0 < leveled.0 * 0.7, "{all}");
+    let [roomy, lazy, leveled] =
+        ["bounded", "lazy_leveled", "leveled"].map(|it| overwrite_tree(it, None));
+    let tight = overwrite_tree("bounded", Some(2000 * KEYS));
+    let all = format!(
+        "bounded {roomy:.2?}, on a half full disk {tight:.2?}, lazy {lazy:.2?}, leveled {leveled:.2?}"
+    );
+    assert!(tight.1 < 1.3 && lazy.1 > 1.4 && roomy.1 < 1.55, "{all}");
+    assert!(tight.0 < leveled.0 * 0.7 && roomy.0 < tight.0 * 0.85, "{all}");
 }
 
 #[test]

@@ -67,6 +67,7 @@ impl Tree {
         loop {
             let positions = &self.positions;
             let context = PickContext {
+                allowance: Default::default(),
                 positions,
                 has_filter: false,
                 level0_trigger: None,
@@ -200,6 +201,7 @@ fn hundreds_of_runs_are_compacted_in_bounded_steps() {
         loop {
             let positions = &tree.positions;
             let context = PickContext {
+                allowance: Default::default(),
                 positions,
                 has_filter: false,
                 level0_trigger: None,

@@ -37,6 +37,8 @@ pub(crate) struct Compactor {
     pub wake: Signal,
     pub health: Health,
     is_running: Cell<bool>,
+    /// As of the last pick.
+    pub(super) is_disk_half_empty: Cell<bool>,
     /// The key at which the next compaction of each level begins.
     positions: RefCell<[Vec<u8>; LEVELS]>,
     /// Tables whose index, filter or footer is damaged.
@@ -59,6 +61,7 @@ impl Compactor {
             wake: Signal::default(),
             health: Health::default(),
             is_running: Cell::new(false),
+            is_disk_half_empty: Cell::new(false),
             positions: RefCell::new([const { Vec::new() }; LEVELS]),
             tables_to_rewrite: RefCell::default(),
             blobs: RefCell::default(),

@@ -252,6 +252,7 @@ mod tests {
             flushed += bytes;
             shape.levels[0].insert(0, build_run(n, bytes, now - interval, now));
             let context = PickContext {
+                allowance: Default::default(),
                 positions: &[const { Vec::new() }; LEVELS],
                 has_filter: false,
                 level0_trigger: None,
@@ -331,6 +332,7 @@ mod tests {
         shape.levels[0] = vec![build_run(2, 1, next, next), build_run(1, 1, year, year)];
         let drop_at = |wall_micros| {
             let context = PickContext {
+                allowance: Default::default(),
                 positions: &[const { Vec::new() }; LEVELS],
                 has_filter: false,
                 level0_trigger: None,

@@ -9,39 +9,49 @@ use super::picker::{
 use super::policy::{LastLevel, TreePolicy};
 use super::shape::Shape;
 
-/// The upper levels of a bounded tree join the last one at 1/4 of its size.
-const BOUND_DIVISOR: u64 = 4;
-/// In a burst they first reach 4 times the capacity of level 1, which is 48 flushes in the preset.
-/// A small tree would otherwise be rewritten for every batch from level 0.
-const MIN_BACKLOG_LEVEL1S: u64 = 4;
-/// Writers are slowed the most when the upper levels exceed the backlog by another bound, or by 6
-/// times the capacity of level 1.
-const MIN_OVERRUN_LEVEL1S: u64 = 6;
+/// In a burst the upper levels hold at least so many memtables before a join. A small tree would
+/// otherwise be rewritten for every batch from level 0.
+const MIN_BACKLOG_MEMTABLES: u64 = 4;
+/// Writers are slowed the most when the upper levels exceed the backlog by a quarter of the last
+/// one, or by so many memtables: one batch from level 0 must not suffice.
+const MIN_OVERRUN_MEMTABLES: u64 = 12;
 
-/// The bytes from level 1 on, in a bounded tree that has tiered levels.
+/// How much obsolete data a bounded tree may hold.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Allowance {
+    /// The upper levels then join the last one at half of its size, otherwise at a quarter.
+    pub is_disk_half_empty: bool,
+    pub memtable_bytes: u64,
+}
+
+/// The bytes of a bounded tree from level 1 on.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tiers {
     upper_bytes: u64,
     last_bytes: u64,
-    level1_capacity: u64,
+    allowance: Allowance,
 }
 
 impl Tiers {
-    pub fn of(shape: &Shape, policy: &TreePolicy) -> Option<Tiers> {
+    pub fn of(shape: &Shape, policy: &TreePolicy, allowance: Allowance) -> Option<Tiers> {
         let last = shape.last_level();
-        (policy.last == LastLevel::Bounded && last > 1).then(|| Tiers {
-            upper_bytes: (1..last).map(|level| shape.level_bytes(level)).sum(),
-            last_bytes: shape.level_bytes(last),
-            level1_capacity: policy.level1_bytes,
-        })
+        let last_bytes = match last {
+            0 => return None,
+            // In a lone level 1, all runs but the largest count as upper levels.
+            1 => shape.levels[1].iter().map(|run| run.bytes()).max()?,
+            _ => shape.level_bytes(last),
+        };
+        let upper_bytes =
+            (1..=last).map(|level| shape.level_bytes(level)).sum::<u64>() - last_bytes;
+        (policy.last == LastLevel::Bounded).then_some(Tiers { upper_bytes, last_bytes, allowance })
     }
 
     fn bound(self) -> u64 {
-        self.last_bytes.div_ceil(BOUND_DIVISOR)
+        self.last_bytes.div_ceil(if self.allowance.is_disk_half_empty { 2 } else { 4 })
     }
 
     fn backlog_bytes(self) -> u64 {
-        self.bound().max(self.level1_capacity.saturating_mul(MIN_BACKLOG_LEVEL1S))
+        self.bound().max(self.allowance.memtable_bytes * MIN_BACKLOG_MEMTABLES)
     }
 
     pub fn is_join_due(self, is_burst: bool) -> bool {
@@ -56,7 +66,8 @@ impl Tiers {
     /// 0 when the join is due in a burst, 1 when writers are to be slowed the most. Falls while the
     /// join proceeds.
     pub fn compute_overrun(self) -> f64 {
-        let range = self.bound().max(self.level1_capacity.saturating_mul(MIN_OVERRUN_LEVEL1S));
+        let range =
+            self.last_bytes.div_ceil(4).max(self.allowance.memtable_bytes * MIN_OVERRUN_MEMTABLES);
         (self.upper_bytes as f64 - self.backlog_bytes() as f64) / range as f64
     }
 }
@@ -68,7 +79,8 @@ pub(super) fn pick_bound(
     context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
     let is_burst = context.load.is_some_and(|load| load.is_burst);
-    Tiers::of(shape, policy).filter(|tiers| tiers.is_join_due(is_burst) && context.can_join())?;
+    Tiers::of(shape, policy, context.allowance)
+        .filter(|tiers| tiers.is_join_due(is_burst) && context.can_join())?;
     let last = shape.last_level();
     if shape.compute_score(last, policy) >= 1.0 {
         // A last level that has outgrown its place moves down, and so makes room for another tier.

@@ -46,6 +46,7 @@ use crate::version::set::Change;
 use crate::{Error, Millis, Result, TableId};
 use backlog::Load;
 use job::{CompactionJob, JobInput, JobProgress, JobPurpose};
+use join::Allowance;
 use picker::{Action, CompactionPick, PickContext, pick_job};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -71,6 +72,7 @@ pub(crate) async fn run_compactions<E: Env>(tree: Rc<KeyspaceTree<E>>) {
     let wake = &tree.compactor.wake;
     while !tree.closing.get() {
         let epoch = wake.epoch();
+        tree.check_disk_fill();
         tree.watch_hidden_bytes();
         tree.plan_blob_round().await;
         let checked_at = tree.read_clocks();
@@ -220,6 +222,21 @@ impl<E: Env> KeyspaceTree<E> {
         Some(shortest.clamp(MIN_EXPIRY_WAIT, MAX_EXPIRY_WAIT))
     }
 
+    pub fn allowance(&self) -> Allowance {
+        Allowance {
+            is_disk_half_empty: self.compactor.is_disk_half_empty.get(),
+            memtable_bytes: self.options().memtable_bytes as u64,
+        }
+    }
+
+    /// Writers have not caused the debt of a lower bound.
+    fn check_disk_fill(&self) {
+        let is_half_empty = self.env.is_disk_half_empty(self.dir());
+        if self.compactor.is_disk_half_empty.replace(is_half_empty) != is_half_empty {
+            self.on_policy_change();
+        }
+    }
+
     fn read_clocks(&self) -> CheckTime {
         CheckTime { now: self.engine.purge_time(), wall_micros: self.engine.purge_micros() }
     }
@@ -267,6 +284,7 @@ impl<E: Env> KeyspaceTree<E> {
         let policy = self.compactor.policy();
         let context = PickContext {
             positions: &positions,
+            allowance: self.allowance(),
             level0_trigger: Some(self.choose_level0_trigger(&policy)),
             load: Some(Load {
                 level0_runs: self.level0_backlog(),

@@ -6,6 +6,7 @@
 //! output in age is part of the compaction.
 
 use super::backlog::{Load, pick_backlog};
+use super::join::Allowance;
 use super::policy::{CompactionPolicy, TreePolicy};
 use super::shape::{RunShape, Shape, TableSpan, find_covering_range};
 use super::{expired, fifo, join};
@@ -54,6 +55,7 @@ pub(crate) struct PickContext<'a> {
     pub level0_trigger: Option<u32>,
     /// `None`: only the policy decides.
     pub load: Option<Load>,
+    pub allowance: Allowance,
     /// Wall clock, microseconds since the Unix epoch.
     pub wall_micros: u64,
     /// Decides which entries have expired.

@@ -301,6 +301,7 @@ fn generate_ops() -> impl Strategy<Value = Vec<Op>> {
 
 fn build_context(positions: &[Vec<u8>; LEVELS], has_filter: bool) -> PickContext<'_> {
     PickContext {
+        allowance: Default::default(),
         positions,
         has_filter,
         level0_trigger: None,

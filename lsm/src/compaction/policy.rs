@@ -57,7 +57,7 @@ pub struct TreePolicy {
 pub enum LastLevel {
     /// At most so many sorted runs, 1 to 99.
     Runs(u32),
-    /// One run, which all upper levels join when they reach a quarter of its size.
+    /// One run, which all upper levels join when they reach half of its size, or a quarter on a disk that is half full.
     Bounded,
 }
 
@@ -135,8 +135,8 @@ impl CompactionPolicy {
         ))
     }
 
-    /// Like [`Self::lazy_leveled`], but all upper levels join the last one when they reach a
-    /// quarter of its size: half the write amplification of leveled, and little obsolete data.
+    /// Like [`Self::lazy_leveled`], but all upper levels join the last one at a
+    /// [bound](LastLevel::Bounded): less than half the write amplification of leveled, and limited obsolete data.
     pub fn bounded() -> Self {
         CompactionPolicy::Tree(TreePolicy::uniform(
             TIERED_FANOUT,
@@ -155,6 +155,15 @@ impl CompactionPolicy {
         if let CompactionPolicy::Tree(tree) = &mut self {
             tree.level1_bytes = level1_run.saturating_mul(u64::from(tree.shape(1).runs));
             tree.table_bytes = table;
+        }
+        self
+    }
+
+    /// Enlarges level 1, if it has no room for the runs that memtables of this size make.
+    pub fn fit_to_memtable(mut self, bytes: u64) -> Self {
+        if let CompactionPolicy::Tree(tree) = &mut self {
+            let memtables = u64::from(tree.level0_runs * tree.shape(1).runs);
+            tree.level1_bytes = tree.level1_bytes.max(memtables * bytes);
         }
         self
     }

@@ -1,7 +1,7 @@
 //! The tree as the picker sees it: plain data, so that picking is tested without files.
 
 use super::job::JobProgress;
-use super::join::Tiers;
+use super::join::{Allowance, Tiers};
 use super::policy::TreePolicy;
 use crate::chunks::{Chunk, ChunkList};
 use crate::pacing::{CompactionDebt, MAX_SLOWDOWN_RATIO, discount_ratio};
@@ -351,29 +351,34 @@ impl Shape {
     }
 
     /// Runs vanish only when their job ends, but their debt falls with each of its steps.
-    pub fn compute_debt(&self, policy: &TreePolicy, progress: &JobProgress) -> CompactionDebt {
-        let tiers = Tiers::of(self, policy);
+    pub fn compute_debt(
+        &self,
+        policy: &TreePolicy,
+        progress: &JobProgress,
+        allowance: Allowance,
+    ) -> CompactionDebt {
+        let tiers = Tiers::of(self, policy, allowance);
         let level0_batches = self.levels[0].len() as f64 / f64::from(2 * policy.level0_runs);
-        let ratios = (1..self.levels.len()).map(|level| match tiers {
-            // This level receives all runs of a join at once.
-            Some(tiers) if level + 1 == self.last_level() => {
-                1.0 + tiers.compute_overrun() * (MAX_SLOWDOWN_RATIO - 1.0)
-            }
-            _ => {
-                let arriving =
-                    if level == 1 { level0_batches.min(MAX_LEVEL0_BATCHES) } else { 0.0 };
-                let runs = self.levels[level].len() as f64 - progress.unwritten[level] + arriving;
-                let by_bytes = self.compute_debt_ratio_of(0.0, level, policy);
-                let ratio = self.compute_debt_ratio_of(runs, level, policy);
-                discount_ratio(ratio, progress.done[level]).max(by_bytes)
-            }
+        // This level receives all runs of a join at once, so its overrun counts instead of them.
+        let joining = tiers.map(|_| self.last_level() - 1);
+        let overrun =
+            tiers.map_or(0.0, |it| 1.0 + it.compute_overrun() * (MAX_SLOWDOWN_RATIO - 1.0));
+        let ratios = (1..self.levels.len()).filter(|level| Some(*level) != joining).map(|level| {
+            let arriving = if level == 1 { level0_batches.min(MAX_LEVEL0_BATCHES) } else { 0.0 };
+            let runs = self.levels[level].len() as f64 - progress.unwritten[level] + arriving;
+            let by_bytes = self.compute_debt_ratio_of(0.0, level, policy);
+            let ratio = self.compute_debt_ratio_of(runs, level, policy);
+            discount_ratio(ratio, progress.done[level]).max(by_bytes)
         });
         CompactionDebt {
             level0_runs: self.levels[0].len(),
             level0_done: progress.done[0],
             level0_trigger: policy.level0_runs as usize,
-            level_ratio: ratios.fold(0.0, f64::max),
-            bytes: self.estimate_debt_bytes(policy).max(progress.bytes_left),
+            level_ratio: ratios.fold(overrun.max(0.0), f64::max),
+            bytes: self
+                .estimate_debt_bytes(policy)
+                .max(progress.bytes_left)
+                .max(tiers.map_or(0, Tiers::estimate_debt_bytes)),
         }
     }
 
@@ -416,6 +421,6 @@ impl Shape {
             debt = debt.saturating_add(excess).saturating_add(overlapped.min(next_level_bytes));
             arriving = excess;
         }
-        debt.max(Tiers::of(self, policy).map_or(0, Tiers::estimate_debt_bytes))
+        debt
     }
 }

@@ -93,6 +93,7 @@ fn pick_in_a_large_tree_visits_few_chunks() {
     let positions = [const { Vec::new() }; LEVELS];
     let ttl = Duration::from_secs(1);
     let context = PickContext {
+        allowance: Default::default(),
         positions: &positions,
         has_filter: false,
         level0_trigger: None,

@@ -208,8 +208,9 @@ impl<E: Env> KeyspaceTree<E> {
     fn update_debt(&self, update: impl FnOnce(&mut DebtTracker, &CompactionDebt)) {
         let policy = self.compactor.policy();
         let progress = self.compactor.progress.get();
-        let debt =
-            policy.tree().map(|tree| self.versions.with(Shape::of).compute_debt(tree, &progress));
+        let debt = policy.tree().map(|tree| {
+            self.versions.with(Shape::of).compute_debt(tree, &progress, self.allowance())
+        });
         let mut tracker = self.debt.get();
         update(&mut tracker, &debt.unwrap_or_default());
         self.debt.set(tracker);

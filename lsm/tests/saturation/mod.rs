@@ -61,16 +61,21 @@ async fn write_when_ready(
     }
 }
 
-/// Writes new keys, in order within each partition, as fast as the engine commits them.
-fn fill_tree(policy: CompactionPolicy, gigabytes: u64) -> Outcome {
-    let sim = Sim::new(1);
+/// Its disk takes no time.
+fn start_fast_core(sim: &Sim) -> SharedCore {
     sim.make_polls_instant();
     let env = sim.node_env("a");
     let time = Duration::from_nanos(100);
     let latency =
         Latency { read: time, write: time, sync: time, directory: time, slow: 0, slow_factor: 1 };
     env.disk().set_latency(latency);
-    let core = SharedCore::new(env, COSTS);
+    SharedCore::new(env, COSTS)
+}
+
+/// Writes new keys, in order within each partition, as fast as the engine commits them.
+fn fill_tree(policy: CompactionPolicy, gigabytes: u64) -> Outcome {
+    let sim = Sim::new(1);
+    let core = start_fast_core(&sim);
     let mut rng = sim.rng();
     sim.block_on(async {
         let engine =
@@ -134,6 +139,34 @@ fn saturated_bounded_tree_has_few_runs_and_an_even_pace() {
     assert!(outcome.max_level0_runs < 12 && outcome.max_runs <= 32, "{outcome:?}");
     assert!(outcome.amplification < 3.6 && !outcome.has_stalled, "{outcome:?}");
     assert!(outcome.tail < MAX_TAIL, "{outcome:?}");
+}
+
+/// The SSTables from level 1 on at their peak, as a multiple of the keys and values, while all keys
+/// are overwritten five times at full speed.
+fn overwrite_tree(gigabytes: f64) -> f64 {
+    let sim = Sim::new(1);
+    let core = start_fast_core(&sim);
+    let mut rng = sim.rng();
+    sim.block_on(async {
+        let options = build_options(CompactionPolicy::bounded());
+        let engine = Engine::open(core.clone(), Path::new(DIR), options).await.unwrap();
+        let keys = (gigabytes * 1e9) as u64 / SCALE / VALUE.len() as u64;
+        let mut max_bytes = 0;
+        for _ in 0..5 * keys / BATCH_ENTRIES {
+            let mut batch = WriteBatch::new();
+            (0..BATCH_ENTRIES).for_each(|_| batch.put(&rng.below(keys).to_be_bytes(), &VALUE));
+            core.process_bytes(TaskClass::Foreground, batch.len() * VALUE.len()).await;
+            write_when_ready(&core, &engine, &batch).await.await.unwrap();
+            max_bytes = max_bytes.max(engine.stats().level_bytes[1..].iter().sum());
+        }
+        max_bytes as f64 / (keys * (8 + VALUE.len() as u64)) as f64
+    })
+}
+
+#[test]
+fn saturated_bounded_tree_takes_at_most_twice_its_data_below_level_0() {
+    let peaks = [0.3, 0.6, 1.2, 2.5, 5.0].map(overwrite_tree);
+    assert!(peaks.iter().all(|peak| *peak <= 2.0), "{peaks:.2?}");
 }
 
 /// Each commit group fills a memtable, so a flush waits for every entry.

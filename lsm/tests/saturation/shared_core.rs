@@ -104,6 +104,10 @@ impl Env for SharedCore {
         self.env.spawn(class, tracked);
     }
 
+    fn is_disk_half_empty(&self, dir: &Path) -> bool {
+        self.env.is_disk_half_empty(dir)
+    }
+
     fn set_compaction_urgency(&self, urgency: f64) {
         self.scheduler.urgency.set(urgency);
     }

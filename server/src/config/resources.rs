@@ -14,10 +14,14 @@ const CLIENT_BUFFER_DIVISOR: u64 = 8;
 const MAX_DEFAULT_BUFFER_MIB: u64 = 64 << 10;
 /// Memtables get at most 1/4 of the memory.
 const MEMTABLE_DIVISOR: u64 = 4;
+/// A memtable has 1/32 of the memory of its core, within these limits.
+const MEMTABLE_SHARE_DIVISOR: u64 = 32;
+const USUAL_MEMTABLE_MIB: u64 = 64;
+const MAX_DEFAULT_MEMTABLE_MIB: u64 = 256;
 /// Two immutable memtables, and an active one that may grow to twice its size.
 const MEMTABLES_PER_CORE: u64 = 4;
-/// WAL buffers, waiting writes, peer links, compactions and the allocator's waste. With the default
-/// memtables, a data core has 1 GiB.
+/// WAL buffers, waiting writes, peer links, compactions and the allocator's waste. With memtables
+/// of 64 MiB, a data core has 1 GiB.
 const WORKING_BYTES_PER_CORE: u64 = 768 * MIB;
 /// If the limit of open files leaves room for fewer than 1,000 connections, startup fails and names
 /// the limit to raise.
@@ -74,8 +78,11 @@ impl Config {
         let memory_mib = resources.memory_bytes / MIB;
         let cache_mib = (memory_mib / CACHE_DIVISOR).clamp(1, MAX_DEFAULT_CACHE_MIB);
         self.set_default("memory.block_cache", format!("{cache_mib} MiB"), "available memory")?;
-        let memtable_mib = (memory_mib / MEMTABLE_DIVISOR / MEMTABLES_PER_CORE / cores).max(1);
-        if memtable_mib * MIB < self.memtable_bytes {
+        let memtable_mib = (memory_mib / cores / MEMTABLE_SHARE_DIVISOR)
+            .clamp(USUAL_MEMTABLE_MIB, MAX_DEFAULT_MEMTABLE_MIB)
+            .min(memory_mib / cores / MEMTABLE_DIVISOR / MEMTABLES_PER_CORE)
+            .max(1);
+        if memtable_mib * MIB != self.memtable_bytes {
             self.set_default("memory.memtable", format!("{memtable_mib} MiB"), "available memory")?;
         }
         let buffer_mib = (memory_mib / CLIENT_BUFFER_DIVISOR).clamp(1, MAX_DEFAULT_BUFFER_MIB);
@@ -164,13 +171,14 @@ mod tests {
 
     #[test]
     fn sizing_rule_has_one_gib_per_data_core_plus_cache_and_buffers() {
-        let file = "memory = { block_cache = '100 MiB', client_buffers = '50 MiB' }";
+        let file =
+            "memory = { block_cache = '100 MiB', client_buffers = '50 MiB', memtable = '64 MiB' }";
         let config = load_fitted_config(file, &Resources::with_cpus(2));
         assert_eq!(config.compute_sized_bytes(2), (2048 + 150) * MIB);
     }
 
     #[test]
-    fn only_cache_and_client_buffers_grow_on_a_large_machine() {
+    fn only_cache_memtables_and_client_buffers_grow_on_a_large_machine() {
         let machine = Resources {
             cpu_quota: 64,
             memory_bytes: u64::MAX,
@@ -179,7 +187,15 @@ mod tests {
         };
         let config = load_fitted_config("", &machine);
         assert_eq!(config.block_cache_bytes, Some(64 << 30));
-        assert_eq!(config.overrides.len(), 2);
+        assert_eq!(config.overrides.len(), 3);
+    }
+
+    #[test]
+    fn memtable_follows_the_memory_of_a_core() {
+        for (core_mib, mib) in [(512, 32), (1024, 64), (2048, 64), (4096, 128), (65_536, 256)] {
+            let machine = Resources { memory_bytes: 4 * core_mib * MIB, ..build_container() };
+            assert_eq!(load_fitted_config("", &machine).memtable_bytes, mib * MIB, "{core_mib}");
+        }
     }
 
     #[test]

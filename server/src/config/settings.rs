@@ -153,7 +153,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         |c, v| set_field(&mut c.memtable_bytes, read_size_within(v, 1 << 20, 4 << 30)))
         .auto("64 MiB")
         .help("Size at which a memtable is flushed. A data core holds up to 4 times this. auto is \
-               64 MiB, and lower with less than 1 GiB of memory per core."),
+               1/32 of the memory per core, from 64 to 256 MiB, and lower with less than 1 GiB per core."),
     Setting::new("write.durability", |c, v| set_field(&mut c.buffered_by_default, read_buffered(v)))
         .default("durable").live()
         .help("For writes that do not choose: durable waits for the disk, buffered does not."),

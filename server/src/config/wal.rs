@@ -9,6 +9,8 @@ use super::value::read_size;
 
 /// Each segment is an open file.
 const MAX_SEGMENTS: u64 = 64;
+/// A smaller WAL would force flushes before a memtable is full.
+const MIN_WAL_MEMTABLES: u64 = 4;
 
 pub(super) const SEGMENT: Setting =
     Setting::new("write.wal_segment", set_segment_bytes).default("32 MiB").help(
@@ -28,7 +30,8 @@ fn set_segment_bytes(config: &mut Config, value: &Value) -> Result<(), String> {
 /// The engine's defaults, with the sizes of the WAL.
 pub(crate) fn build_wal_options(config: &Config) -> Options {
     let defaults = Options::default();
-    let max_wal_bytes = defaults.max_wal_bytes.min(MAX_SEGMENTS * config.wal_segment_bytes);
+    let wanted = defaults.max_wal_bytes.max(MIN_WAL_MEMTABLES * config.memtable_bytes);
+    let max_wal_bytes = wanted.min(MAX_SEGMENTS * config.wal_segment_bytes);
     Options { wal_segment_bytes: config.wal_segment_bytes, max_wal_bytes, ..defaults }
 }
 
@@ -41,6 +44,8 @@ mod tests {
         let sizes = |options: Options| (options.wal_segment_bytes, options.max_wal_bytes);
         let mut config = Config::default();
         assert_eq!(sizes(build_wal_options(&config)), sizes(Options::default()));
+        config.memtable_bytes = 256 << 20;
+        assert_eq!(sizes(build_wal_options(&config)), (32 << 20, 1 << 30));
         for (value, bytes) in [("1mb".into(), 1_003_520), (Value::Integer(2 << 20), 2 << 20)] {
             config.set(SEGMENT.name, &value, "test").unwrap();
             assert_eq!(sizes(build_wal_options(&config)), (bytes, 64 * bytes));

@@ -349,7 +349,7 @@ fn build_shard_config(
         limits,
         max_hint_bytes: config.cluster.max_hint_bytes,
         engine: Options {
-            compaction: CompactionPolicy::bounded(),
+            compaction: CompactionPolicy::bounded().fit_to_memtable(config.memtable_bytes),
             ..build_engine_options(config, identity.cores)
         },
         ..ShardConfig::new(identity.cores, identity.partitions, node_id, incarnation)

@@ -130,6 +130,10 @@ impl Env for RtEnv {
         }
     }
 
+    fn is_disk_half_empty(&self, dir: &Path) -> bool {
+        rustix::fs::statvfs(dir).is_ok_and(|stat| stat.f_bavail > stat.f_blocks / 2)
+    }
+
     fn set_compaction_urgency(&self, urgency: f64) {
         self.core.queues.set_compaction_urgency(urgency);
     }

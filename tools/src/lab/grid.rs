@@ -24,7 +24,7 @@ pub enum Strategy {
     #[value(alias = "lazy_leveled")]
     LazyLeveled,
     Tiered,
-    /// Lazy-leveled, with at most a quarter of the last level above it.
+    /// Lazy-leveled, with at most half of the last level above it.
     Bounded,
     /// The settings of a new keyspace, with the lab's memtable.
     Default,

@@ -28,6 +28,10 @@ macro_rules! delegate_env {
                 self.$field.spawn(class, task);
             }
 
+            fn is_disk_half_empty(&self, dir: &::std::path::Path) -> bool {
+                self.$field.is_disk_half_empty(dir)
+            }
+
             async fn sleep(&self, duration: ::std::time::Duration) {
                 self.$field.sleep(duration).await;
             }

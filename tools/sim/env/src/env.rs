@@ -238,6 +238,10 @@ impl Env for SimEnv {
         self.executor.spawn(self.owner, class, Box::pin(task));
     }
 
+    fn is_disk_half_empty(&self, _dir: &Path) -> bool {
+        self.disk().is_half_empty()
+    }
+
     async fn sleep(&self, duration: Duration) {
         let at = self.now().after(duration).0;
         let completion = Completion::new();

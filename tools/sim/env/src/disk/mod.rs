@@ -243,6 +243,11 @@ impl Disk {
         self.state.borrow_mut().packs_tables = true;
     }
 
+    pub(crate) fn is_half_empty(&self) -> bool {
+        let state = self.state.borrow();
+        state.faults.capacity.is_none_or(|capacity| state.count_used_bytes() < capacity / 2)
+    }
+
     pub(crate) fn len(&self, ino: u64) -> u64 {
         self.state.borrow_mut().inode(ino).len() as u64
     }
