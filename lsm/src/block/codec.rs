@@ -15,6 +15,8 @@ const LENGTH_BYTES: usize = 4;
 /// A block stays uncompressed unless compression saves 1/8 of it: every read that misses the cache
 /// pays for decompression.
 const MIN_SAVED_DIVISOR: usize = 8;
+/// Each payload in a row that does not shrink doubles the number that are skipped, up to this.
+const MAX_SKIPPED_PAYLOADS: u32 = 64;
 /// Compresses at about three times the cost of LZ4, into a fifth less space.
 const ZSTD_LEVEL: i32 = 3;
 
@@ -69,6 +71,9 @@ pub(crate) struct Compressor {
     codec: Codec,
     zstd: Option<zstd::bulk::Compressor<'static>>,
     output: Vec<u8>,
+    /// Payloads to skip now, and after the next one that does not shrink.
+    skips_left: u32,
+    next_skips: u32,
 }
 
 impl Compressor {
@@ -76,7 +81,7 @@ impl Compressor {
         // If zstd cannot allocate its tables, blocks stay uncompressed.
         let zstd =
             (codec == Codec::Zstd).then(|| zstd::bulk::Compressor::new(ZSTD_LEVEL).ok()).flatten();
-        Compressor { codec, zstd, output: Vec::new() }
+        Compressor { codec, zstd, output: Vec::new(), skips_left: 0, next_skips: 0 }
     }
 
     pub fn codec(&self) -> Codec {
@@ -84,9 +89,13 @@ impl Compressor {
     }
 
     /// Returns `header_len` zero bytes followed by the compressed payload, or `None` if that saves
-    /// less than 1/8.
+    /// less than 1/8, or the last payloads saved less.
     pub fn compress_payload(&mut self, header_len: usize, payload: &[u8]) -> Option<&mut Vec<u8>> {
         if self.codec == Codec::None || payload.len() > MAX_UNCOMPRESSED_BYTES {
+            return None;
+        }
+        if self.skips_left > 0 {
+            self.skips_left -= 1;
             return None;
         }
         self.output.clear();
@@ -107,7 +116,13 @@ impl Compressor {
         }?;
         self.output.truncate(start + len);
         let max_len = payload.len() - payload.len().div_ceil(MIN_SAVED_DIVISOR);
-        (LENGTH_BYTES + len <= max_len).then_some(&mut self.output)
+        if LENGTH_BYTES + len > max_len {
+            self.skips_left = self.next_skips;
+            self.next_skips = (2 * self.next_skips).clamp(1, MAX_SKIPPED_PAYLOADS);
+            return None;
+        }
+        self.next_skips = 0;
+        Some(&mut self.output)
     }
 }
 
@@ -121,7 +136,8 @@ pub(super) fn decompress_payload(codec: Codec, payload: &[u8]) -> Result<Aligned
     if len > MAX_UNCOMPRESSED_BYTES {
         return Err("compressed block claims more than 32 MiB");
     }
-    let mut output = AlignedBuf::zeroed(len);
+    let mut output = AlignedBuf::with_capacity(len);
+    output.set_len(len);
     let compressed = &payload[LENGTH_BYTES..];
     let written = match codec {
         Codec::None => None,
@@ -199,6 +215,16 @@ mod tests {
             assert!(compress_payload(codec, &noise).is_some());
         }
         assert!(compress_payload(Codec::None, &[7; 10_000]).is_none());
+    }
+
+    #[test]
+    fn payloads_are_skipped_after_several_that_did_not_shrink() {
+        for (failures, skipped) in [(1, 0), (2, 1), (4, 2), (1000, 45)] {
+            let mut compressor = Compressor::new(Codec::Lz4);
+            (0..failures).for_each(|_| assert!(compressor.compress_payload(0, &[7; 8]).is_none()));
+            let first = (0..100).position(|_| compressor.compress_payload(0, &[7; 1000]).is_some());
+            assert_eq!(first, Some(skipped), "{failures}");
+        }
     }
 
     #[test]

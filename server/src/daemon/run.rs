@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use coronet_lsm::env::Env;
-use coronet_lsm::{CompactionPolicy, Options};
+use coronet_lsm::stats::LEVELS;
+use coronet_lsm::{Codec, CompactionPolicy, Options};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::front_end::script::ScriptCache;
 use coronet_net::front_end::view::NodeView;
@@ -350,6 +351,7 @@ fn build_shard_config(
         max_hint_bytes: config.cluster.max_hint_bytes,
         engine: Options {
             compaction: CompactionPolicy::bounded().fit_to_memtable(config.memtable_bytes),
+            compression: [Codec::Lz4; LEVELS],
             ..build_engine_options(config, identity.cores)
         },
         ..ShardConfig::new(identity.cores, identity.partitions, node_id, incarnation)
