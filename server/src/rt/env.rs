@@ -131,7 +131,9 @@ impl Env for RtEnv {
     }
 
     fn is_disk_half_empty(&self, dir: &Path) -> bool {
-        rustix::fs::statvfs(dir).is_ok_and(|stat| stat.f_bavail > stat.f_blocks / 2)
+        // As in `df`, reserved blocks count as neither used nor available.
+        rustix::fs::statvfs(dir)
+            .is_ok_and(|it| it.f_bavail > it.f_blocks.saturating_sub(it.f_bfree))
     }
 
     fn set_compaction_urgency(&self, urgency: f64) {
