@@ -167,7 +167,7 @@ impl<E: Env> Output<E> {
     }
 }
 
-/// The upper levels of a bounded tree have most of its runs and a fifth of its keys at most. With 16
+/// The upper levels of a bounded tree have most of its runs and a third of its keys at most. With 16
 /// bits per key instead of 10, each of those runs adds 0.1 % of disk reads instead of 1 %.
 fn choose_filter_bits<E: Env>(tree: &KeyspaceTree<E>, level: usize) -> u32 {
     let bits = tree.options().filter_bits_per_key;

@@ -128,7 +128,7 @@ pub struct SettingArgs {
     #[arg(long, value_name = "BITS")]
     pub filter_bits: Option<String>,
     /// Compress new SSTables with none, lz4 or zstd, or one per level as in `none/lz4/zstd`.
-    /// Empty restores the default.
+    /// Empty restores the default, lz4.
     #[arg(long, value_name = "CODECS")]
     pub compression: Option<String>,
     /// Store new values of at least this size in blob files, which compactions do not rewrite: a

@@ -170,6 +170,7 @@ impl Configuration {
         let tuning = Tuning {
             table_bytes: base.memtable_bytes,
             filter_bits: options.filter_bits_per_key,
+            compression: "lz4".to_owned(),
             blob_threshold: options.blob_threshold as u64,
             ..base.clone()
         };

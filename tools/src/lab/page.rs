@@ -216,9 +216,7 @@ impl Report<'_> {
         let data_bytes = self.experiment().data_bytes;
         let valid = self.list_valid_rows();
         let mut shapes = valid.clone();
-        shapes.retain(|Row { configuration, .. }| {
-            configuration.tuning == Tuning::base(data_bytes) || configuration.is_default()
-        });
+        shapes.retain(|Row { configuration, .. }| configuration.tuning == Tuning::base(data_bytes));
         if (2..valid.len()).contains(&shapes.len()) {
             for (name, metric) in [("reads", Metric::Reads), ("space", Metric::Space)] {
                 let title = format!("Strategies alone: {name} against writes");
