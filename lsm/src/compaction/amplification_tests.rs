@@ -195,7 +195,7 @@ fn hundreds_of_runs_are_compacted_in_bounded_steps() {
             tree.flush_keys((0..FLUSH_ENTRIES as u32).map(|at| at * 1_000 + n % 250).collect());
         }
         let shape = policy.tree().unwrap();
-        let first = tree.to_shape().estimate_debt_bytes(shape);
+        let first = tree.to_shape().estimate_debt_bytes(shape, Default::default());
         let mut jobs = 0;
         let mut last = first;
         loop {
@@ -214,7 +214,7 @@ fn hundreds_of_runs_are_compacted_in_bounded_steps() {
             let runs = job.upper.len() + usize::from(job.middle.is_some());
             assert!(runs <= MAX_INPUT_RUNS + 1, "{runs} runs in one compaction");
             tree.run_compaction(&job, &policy);
-            let debt = tree.to_shape().estimate_debt_bytes(shape);
+            let debt = tree.to_shape().estimate_debt_bytes(shape, Default::default());
             // The estimate may grow when a level turns out to overlap more of the next one.
             assert!(debt < last + first / 4, "{debt} bytes left after job {jobs}, {last} before");
             last = debt;

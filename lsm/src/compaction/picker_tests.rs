@@ -325,7 +325,7 @@ fn compact_all(tree: &mut Tree, policy: &CompactionPolicy, positions: &mut [Vec<
             && (job.level == job.output_level && !is_alone || job.upper.len() > 1)
         {
             assert!(
-                shape.estimate_debt_bytes(policy.tree().unwrap()) > 0,
+                shape.estimate_debt_bytes(policy.tree().unwrap(), Default::default()) > 0,
                 "{policy}: no debt of {job:?}"
             );
         }
@@ -340,7 +340,11 @@ fn compact_all(tree: &mut Tree, policy: &CompactionPolicy, positions: &mut [Vec<
     let shape = tree.to_shape();
     let scores = (0..LEVELS).map(|level| shape.compute_score(level, policy.tree().unwrap()));
     assert!(scores.fold(0.0, f64::max) < 1.0, "{policy} leaves debt");
-    assert_eq!(shape.estimate_debt_bytes(policy.tree().unwrap()), 0, "{policy}");
+    assert_eq!(
+        shape.estimate_debt_bytes(policy.tree().unwrap(), Default::default()),
+        0,
+        "{policy}"
+    );
     let mut tables = shape.levels.iter().flatten().flat_map(|run| run.tables.iter());
     assert!(tables.all(|table| table.expiry.half.0 > tree.now), "{policy} leaves expired entries");
     let bottom = shape.levels.iter().flatten().last();

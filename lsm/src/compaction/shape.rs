@@ -375,16 +375,13 @@ impl Shape {
             level0_done: progress.done[0],
             level0_trigger: policy.level0_runs as usize,
             level_ratio: ratios.fold(overrun.max(0.0), f64::max),
-            bytes: self
-                .estimate_debt_bytes(policy)
-                .max(progress.bytes_left)
-                .max(tiers.map_or(0, Tiers::estimate_debt_bytes)),
+            bytes: self.estimate_debt_bytes(policy, allowance).max(progress.bytes_left),
         }
     }
 
     /// Estimates the bytes that compactions have to write until the policy is satisfied: follows
     /// the excess of each level down the tree.
-    pub fn estimate_debt_bytes(&self, policy: &TreePolicy) -> u64 {
+    pub fn estimate_debt_bytes(&self, policy: &TreePolicy, allowance: Allowance) -> u64 {
         let last_level = self.last_level();
         let mut debt = 0u64;
         let mut arriving = 0u64;
@@ -421,6 +418,6 @@ impl Shape {
             debt = debt.saturating_add(excess).saturating_add(overlapped.min(next_level_bytes));
             arriving = excess;
         }
-        debt
+        debt.max(Tiers::of(self, policy, allowance).map_or(0, Tiers::estimate_debt_bytes))
     }
 }
