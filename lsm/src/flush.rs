@@ -14,7 +14,7 @@ use crate::compaction::TombstoneShare;
 use crate::engine::{FloorChange, Health, ImmutableMemtable, KeyspaceTree, try_share_blob};
 use crate::env::Env;
 use crate::output::{Output, WrittenTable};
-use crate::pacing::Work;
+use crate::pacing::{MIN_PACED_BYTES, Work};
 use crate::signal::Signal;
 use crate::version::set::{Change, FlushedMemtable};
 use crate::version::{PlacedTable, RunId};
@@ -254,6 +254,7 @@ impl<E: Env> KeyspaceTree<E> {
             previous: None,
             unpaced_bytes: 0,
         };
+        let is_paced = memtable.borrow().bytes() as u64 >= MIN_PACED_BYTES;
         while flush.next.is_some() {
             let pause = flush.push_slice(&memtable.borrow())?;
             match pause {
@@ -261,10 +262,13 @@ impl<E: Env> KeyspaceTree<E> {
                 Pause::Drain => flush.output.drain().await?,
                 Pause::LargeValue(pos) => flush.add_blob(self, memtable, pos).await?,
             }
-            let bytes = std::mem::take(&mut flush.unpaced_bytes);
-            self.engine
-                .pause_after(Work::Flush, self.compute_flush_urgency(immutable), bytes)
-                .await;
+            if is_paced {
+                let bytes = std::mem::take(&mut flush.unpaced_bytes);
+                let urgency = self.compute_flush_urgency(immutable);
+                self.engine.pause_after(Work::Flush, urgency, bytes).await;
+            } else {
+                self.env.coop().await;
+            }
             self.extend_reserve_release(self.flush_health());
             if self.closing.get() {
                 return Err(Error::Closed);

@@ -2,10 +2,13 @@
 
 use crate::engine_support::{make_key, make_value, open_engine, put_entry, write_batch};
 
+use coronet_lsm::env::{Env, File, OpenMode};
 use coronet_lsm::{CompactionPolicy, KeyspaceId, Options, WriteBatch};
 use coronet_sim::{Faults, Sim};
+use std::path::Path;
 
 const KEYS: u64 = 4000;
+const BALLAST_BYTES: usize = 16 << 20;
 
 /// Bytes that compactions write per byte flushed, and the largest size as a multiple of the first,
 /// while each key is overwritten once on average and compactions keep up.
@@ -15,6 +18,8 @@ fn overwrite_tree(policy: &str, capacity: Option<u64>) -> (f64, f64) {
     env.disk().set_faults(Faults { capacity, ..Faults::none() });
     let mut rng = sim.rng();
     sim.block_on(async {
+        let ballast = env.open(Path::new("/ballast"), OpenMode::CreateNew).await.unwrap();
+        ballast.set_len(BALLAST_BYTES as u64).await.unwrap();
         let compaction = Options::tiny_policy(policy).level0(2).sized(32 << 10, 64 << 10);
         let engine = open_engine(env, Options { compaction, ..Options::tiny() }).await;
         let value = make_value(0, 1000);
@@ -45,7 +50,7 @@ fn overwrite_tree(policy: &str, capacity: Option<u64>) -> (f64, f64) {
 fn bounded_tree_writes_less_than_leveled_and_takes_less_space_than_lazy_leveled() {
     let [roomy, lazy, leveled] =
         ["bounded", "lazy_leveled", "leveled"].map(|it| overwrite_tree(it, None));
-    let tight = overwrite_tree("bounded", Some(2000 * KEYS));
+    let tight = overwrite_tree("bounded", Some(2 * BALLAST_BYTES as u64));
     let all = format!(
         "bounded {roomy:.2?}, on a half full disk {tight:.2?}, lazy {lazy:.2?}, leveled {leveled:.2?}"
     );

@@ -10,7 +10,7 @@ use crate::cache::BlockCache;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::output::{Output, WrittenTable};
-use crate::pacing::{MIN_IO_BYTES, Work};
+use crate::pacing::{MIN_IO_BYTES, MIN_PACED_BYTES, Work};
 use crate::read::{CursorOptions, MergeCursor, Source, open_run_source};
 use crate::version::set::Change;
 use crate::version::{LiveTable, OlderRuns, RunId, WriteTimes};
@@ -159,6 +159,7 @@ impl<E: Env> KeyspaceTree<E> {
             dropped: 0,
             unpaced_bytes: 0,
         };
+        let is_paced = job.count_input_bytes() >= MIN_PACED_BYTES;
         let (mut bytes, mut paused) = (0, Duration::ZERO);
         let through = loop {
             read_limit.set(find_read_limit());
@@ -182,8 +183,12 @@ impl<E: Env> KeyspaceTree<E> {
                 Pause::OutputFull => break Some(step.last_key),
                 Pause::End => break None,
             }
-            bytes += step.unpaced_bytes as u64;
-            paused += self.pace_compaction(std::mem::take(&mut step.unpaced_bytes)).await;
+            let slice_bytes = std::mem::take(&mut step.unpaced_bytes);
+            bytes += slice_bytes as u64;
+            match is_paced {
+                true => paused += self.pace_compaction(slice_bytes).await,
+                false => self.env.coop().await,
+            }
             self.extend_reserve_release(self.compaction_health());
             if self.closing.get() {
                 return Err(Error::Closed);

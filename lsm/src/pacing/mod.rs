@@ -18,7 +18,7 @@
 //! only growth beyond it does ([`DebtTracker`]). All debt speeds up compactions, because it also
 //! slows reads.
 //!
-//! Invariants: the WAL and point reads wait for no pause, and all pauses vanish as writers are slowed.
+//! Invariants: the WAL and point reads wait for no pause, and nothing pauses while writers are slowed.
 //! Only the flush that would fill level 0 waits for compaction. Entries that a flush waits for are
 //! not delayed for memory, since the flush would then wait for itself. They are delayed for debt:
 //! with a memtable of writes in flight, all entries are such.
@@ -29,5 +29,5 @@ mod pacer;
 mod throttle;
 
 pub(crate) use debt::{CompactionDebt, DebtTracker, MAX_SLOWDOWN_RATIO, discount_ratio};
-pub(crate) use pacer::{MIN_IO_BYTES, Pace, Pacer, Work};
+pub(crate) use pacer::{MIN_IO_BYTES, MIN_PACED_BYTES, Pace, Pacer, Work};
 pub(crate) use throttle::{WritePressure, WriteThrottle};

@@ -13,19 +13,23 @@ const MIN_RATE: f64 = 16.0 * 1024.0 * 1024.0;
 const HEADROOM: f64 = 1.5;
 /// Bytes that compactions read for each byte written, in a large tree.
 const COMPACTED_PER_WRITTEN: f64 = 8.0;
-/// The highest urgency doubles the rate so many times.
+/// The highest urgency doubles the lowest rate so many times, and that for the writes once.
 const URGENT_DOUBLINGS: f64 = 4.0;
-/// The rate also doubles with each such step of the pressure on writers.
+/// The size of an operation doubles with each such step of the pressure on writers.
 const PRESSURE_PER_DOUBLING: f64 = 1.0 / 40.0;
 /// Ratio of a level to its capacity at the highest urgency.
 const URGENT_RATIO: f64 = 3.0;
 /// The time over which the rate of writes is averaged.
 const WRITE_WINDOW: Duration = Duration::from_secs(1);
+/// The first commits after a rest count as those of at least so long a time.
+const MIN_WRITE_WINDOW: Duration = Duration::from_millis(10);
 /// After so long without a commit or a point read from disk, nothing is paced.
 const IDLE_TIME: Duration = Duration::from_millis(500);
 
 /// The kernel takes four times as long for a byte in operations of 32 KiB.
 pub(crate) const MIN_IO_BYTES: usize = 128 << 10;
+/// A smaller flush or compaction has too few operations to fill the queue of a disk.
+pub(crate) const MIN_PACED_BYTES: u64 = 1 << 20;
 const IDLE_IO_BYTES: usize = 512 << 10;
 const MAX_IO_BYTES: usize = 2 << 20;
 /// On a saturated core each operation waits for a turn of the event loop. So a higher rate takes larger operations, not more.
@@ -53,8 +57,9 @@ struct Schedule {
 /// Derives the rate of background work from the recent writes and the debt.
 #[derive(Debug, Default)]
 pub(crate) struct Pacer {
-    /// A sum that decays over [`WRITE_WINDOW`], as of `last_request`.
+    /// Sums that decay over [`WRITE_WINDOW`], as of `last_request`.
     written_bytes: Cell<f64>,
+    busy_seconds: Cell<f64>,
     last_request: Cell<Option<Nanos>>,
     /// Urgency of each keyspace, from 0 (no debt) to 1 (debt that slows writers).
     urgencies: RefCell<BTreeMap<KeyspaceId, f64>>,
@@ -65,9 +70,11 @@ pub(crate) struct Pacer {
 impl Pacer {
     /// Records a commit group, or with 0 bytes a point read from disk.
     pub fn record_request(&self, written_bytes: usize, now: Nanos) {
-        let elapsed = self.last_request.replace(Some(now)).map_or(WRITE_WINDOW, |it| now.since(it));
-        let left = (1.0 - elapsed.div_duration_f64(WRITE_WINDOW)).max(0.0);
+        let last = self.last_request.replace(Some(now));
+        let elapsed = last.map(|last| now.since(last)).filter(|elapsed| *elapsed < IDLE_TIME);
+        let left = elapsed.map_or(0.0, |elapsed| 1.0 - elapsed.div_duration_f64(WRITE_WINDOW));
         self.written_bytes.update(|sum| sum * left + written_bytes as f64);
+        self.busy_seconds.update(|sum| sum * left + elapsed.unwrap_or_default().as_secs_f64());
     }
 
     /// The highest urgency of all keyspaces, 0 to 1.
@@ -100,18 +107,19 @@ impl Pacer {
         if self.last_request.get().is_none_or(|last| now.since(last) >= IDLE_TIME) {
             return Pace { work, rate: None, io_bytes: IDLE_IO_BYTES };
         }
-        let written = self.written_bytes.get() / WRITE_WINDOW.as_secs_f64();
+        let written =
+            self.written_bytes.get() / self.busy_seconds.get().max(MIN_WRITE_WINDOW.as_secs_f64());
         let needed = match work {
             Work::Flush => written,
             Work::Compaction => written * COMPACTED_PER_WRITTEN,
         };
-        let even_rate = (needed * HEADROOM).max(MIN_RATE);
-        let delay_doublings = pressure / PRESSURE_PER_DOUBLING;
-        let rate = even_rate * (urgency * URGENT_DOUBLINGS + delay_doublings).exp2();
+        let even_rate = needed * HEADROOM;
+        let rate = (even_rate * urgency.exp2()).max(MIN_RATE * (urgency * URGENT_DOUBLINGS).exp2());
         // Debt that delays no writer yet is no reason to let reads wait longer.
         let even_bytes = (even_rate / MAX_OPERATIONS_PER_SECOND).max(MIN_IO_BYTES as f64);
-        let bytes = even_bytes * delay_doublings.max(urgency.floor()).exp2();
-        Pace { work, rate: Some(rate), io_bytes: 1 << (bytes as usize).min(MAX_IO_BYTES).ilog2() }
+        let bytes = even_bytes * (pressure / PRESSURE_PER_DOUBLING).max(urgency.floor()).exp2();
+        let io_bytes = 1 << (bytes as usize).min(MAX_IO_BYTES).ilog2();
+        Pace { work, rate: (pressure <= 0.0).then_some(rate), io_bytes }
     }
 
     /// The pause that follows `bytes` of work, if one is due. `draw_random` keeps cores out of step.
@@ -141,7 +149,7 @@ impl Pacer {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pace {
     work: Work,
-    /// Bytes per second; `None` on an idle core.
+    /// Bytes per second; `None` on an idle core, and while writers are delayed.
     pub rate: Option<f64>,
     /// The size of one write.
     pub io_bytes: usize,
@@ -177,6 +185,15 @@ mod tests {
     }
 
     #[test]
+    fn rate_follows_a_burst_after_a_rest_at_once() {
+        let pacer = build_pacer(1);
+        let start = NOW.after(IDLE_TIME);
+        (0..=100).for_each(|ms| pacer.record_request(100 << 10, Nanos(start.0 + ms * 1_000_000)));
+        let pace = pacer.pace(Work::Flush, 0.0, 0.0, start.after(Duration::from_millis(100)));
+        assert!((140.0..160.0).contains(&(pace.rate.unwrap() / MIB)), "{pace:?}");
+    }
+
+    #[test]
     fn debt_of_any_keyspace_lifts_the_rate() {
         let pacer = build_pacer(0);
         let rates = [4, 6, 8, 20].map(|level0_runs| {
@@ -201,8 +218,9 @@ mod tests {
     }
 
     #[test]
-    fn pacing_ends_with_the_requests() {
+    fn pacing_ends_with_the_requests_and_with_a_delay_of_writers() {
         let (pacer, later) = (build_pacer(4), NOW.after(IDLE_TIME));
+        assert_eq!(pacer.pace(Work::Compaction, 0.0, 0.01, NOW).rate, None);
         let pace = pacer.pace(Work::Compaction, 0.0, 0.0, later);
         assert_eq!(pacer.compute_pause(pace, 1 << 30, later, || 0), None);
         assert_eq!(pace.io_bytes, IDLE_IO_BYTES);

@@ -313,37 +313,41 @@ fn preempting_compaction_never_overlaps_the_output_of_the_preempted_one() {
     assert_eq!(sim.block_on(collect_entries(&engine, ScanRange::default())), expected);
 }
 
+/// Level 0 is compacted beside small commits, and without them.
 #[test]
-fn compaction_is_paced_beside_commits() {
-    let sim = Sim::new(15);
-    let env = sim.node_env("a");
-    let engine = sim.block_on(open_engine(&env, build_level_0_options()));
-    let model = sim.block_on(write_runs(&env, &engine));
-    sim.block_on(engine.set_policy(build_one_run_policy())).unwrap();
-    let start = engine.stats();
-    sim.block_on(async {
-        for n in 0..150 {
-            put_entry(&env, &engine, &make_key(n + 20_000), &make_value(n, 100)).await;
-        }
+fn compaction_is_spread_out_while_there_are_commits() {
+    let [alone, beside] = [false, true].map(|has_commits| {
+        let sim = Sim::new(15);
+        let env = &sim.node_env("a");
+        sim.block_on(async {
+            let compaction = CompactionPolicy::leveled().level0(8);
+            let options = Options { compaction, wal_segment_bytes: 4 << 20, ..Options::default() };
+            let engine = open_engine(env, options).await;
+            for run in 0..4 {
+                let mut batch = WriteBatch::new();
+                (0..1024).for_each(|n| batch.put(&make_key(4 * n + run), &make_value(n, 1000)));
+                write_batch(env, &engine, &batch).await;
+                engine.flush().await.unwrap();
+            }
+            env.sleep(Duration::from_secs(1)).await;
+            engine.set_policy(CompactionPolicy::leveled()).await.unwrap();
+            while engine.stats().compactions == 0 {
+                if has_commits {
+                    put_entry(env, &engine, b"key", b"value").await;
+                }
+                env.sleep(Duration::from_micros(500)).await;
+            }
+            let stats = engine.stats();
+            assert_eq!(stats.compaction_limit_bytes_per_second > 0, has_commits);
+            assert_eq!(stats.commit_latency.count(), stats.wal_writes);
+            assert_eq!(
+                collect_entries(&engine, ScanRange::default()).await.len(),
+                4096 + usize::from(has_commits)
+            );
+            stats.compaction_paced_micros
+        })
     });
-    let stats = engine.stats();
-    assert!(stats.compaction_paced_micros > start.compaction_paced_micros, "{stats:?}");
-    assert!(
-        stats.compaction_limit_bytes_per_second > 0 && start.compaction_debt_bytes > 0,
-        "{stats:?}"
-    );
-    assert_eq!(stats.commit_latency.count(), stats.wal_writes);
-    assert!(stats.commit_latency.quantile(500) > 1);
-    // Without commits, compaction runs at full speed until the debt is zero.
-    sim.block_on(engine.compact()).unwrap();
-    sim.run_for(Duration::from_secs(1));
-    let stats = engine.stats();
-    assert_eq!(stats.compaction_debt_bytes, 0, "{stats:?}");
-    assert_eq!(stats.compaction_limit_bytes_per_second, 0, "{stats:?}");
-    assert_eq!(
-        sim.block_on(collect_entries(&engine, ScanRange::default())).len(),
-        model.len() + 150
-    );
+    assert!(alone == 0 && (20_000..300_000).contains(&beside), "{alone}, {beside}");
 }
 
 /// FIFO with short windows leaves one run per flush. After the switch to leveled compaction they
