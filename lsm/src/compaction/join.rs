@@ -12,7 +12,7 @@ use super::shape::Shape;
 /// In a burst the upper levels hold at least so many memtables before a join. A small tree would
 /// otherwise be rewritten for every batch from level 0.
 const MIN_BACKLOG_MEMTABLES: u64 = 4;
-/// Writers are slowed the most when the upper levels exceed the backlog by a quarter of the last
+/// Writers are slowed the most when the upper levels exceed the backlog by a third of the last
 /// one, or by so many memtables: one batch from level 0 must not suffice.
 const MIN_OVERRUN_MEMTABLES: u64 = 12;
 
@@ -67,7 +67,7 @@ impl Tiers {
     /// join proceeds.
     pub fn compute_overrun(self) -> f64 {
         let range =
-            self.last_bytes.div_ceil(4).max(self.allowance.memtable_bytes * MIN_OVERRUN_MEMTABLES);
+            self.last_bytes.div_ceil(3).max(self.allowance.memtable_bytes * MIN_OVERRUN_MEMTABLES);
         (self.upper_bytes as f64 - self.backlog_bytes() as f64) / range as f64
     }
 }

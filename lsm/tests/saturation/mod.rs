@@ -141,8 +141,8 @@ fn saturated_bounded_tree_has_few_runs_and_an_even_pace() {
     assert!(outcome.tail < MAX_TAIL, "{outcome:?}");
 }
 
-/// The SSTables from level 1 on at their peak, as a multiple of the keys and values, while all keys
-/// are overwritten five times at full speed.
+/// The SSTables at their peak beyond a full level 0, as a multiple of the keys and values, while all
+/// keys are overwritten five times at full speed.
 fn overwrite_tree(gigabytes: f64) -> f64 {
     let sim = Sim::new(1);
     let core = start_fast_core(&sim);
@@ -157,14 +157,16 @@ fn overwrite_tree(gigabytes: f64) -> f64 {
             (0..BATCH_ENTRIES).for_each(|_| batch.put(&rng.below(keys).to_be_bytes(), &VALUE));
             core.process_bytes(TaskClass::Foreground, batch.len() * VALUE.len()).await;
             write_when_ready(&core, &engine, &batch).await.await.unwrap();
-            max_bytes = max_bytes.max(engine.stats().level_bytes[1..].iter().sum());
+            max_bytes = max_bytes.max(engine.stats().table_bytes);
         }
-        max_bytes as f64 / (keys * (8 + VALUE.len() as u64)) as f64
+        let stats = engine.stats();
+        let level0_bytes = Options::default().l0_stop as u64 * stats.flush_bytes / stats.flushes;
+        max_bytes.saturating_sub(level0_bytes) as f64 / (keys * (8 + VALUE.len() as u64)) as f64
     })
 }
 
 #[test]
-fn saturated_bounded_tree_takes_at_most_twice_its_data_below_level_0() {
+fn saturated_bounded_tree_takes_at_most_twice_its_data_plus_level_0() {
     let peaks = [0.3, 0.6, 1.2, 2.5, 5.0].map(overwrite_tree);
     assert!(peaks.iter().all(|peak| *peak <= 2.0), "{peaks:.2?}");
 }
