@@ -11,10 +11,10 @@ use super::shape::Shape;
 
 /// In a burst the upper levels hold at least so many memtables before a join. A small tree would
 /// otherwise be rewritten for every batch from level 0.
-const MIN_BACKLOG_MEMTABLES: u64 = 4;
+const MIN_BACKLOG_MEMTABLES: u64 = 2;
 /// Writers are slowed the most when the upper levels exceed the backlog by a third of the last
-/// one, or by so many memtables: one batch from level 0 must not suffice.
-const MIN_OVERRUN_MEMTABLES: u64 = 12;
+/// one, or by so many memtables, which is one batch from level 0.
+const MIN_OVERRUN_MEMTABLES: u64 = 8;
 
 /// How much obsolete data a bounded tree may hold.
 #[derive(Debug, Clone, Copy, Default)]

@@ -140,7 +140,8 @@ impl<E: Env> KeyspaceTree<E> {
         // Half of the pacer's limit, because several inputs read at about the same time.
         let find_read_limit = || (self.engine.max_io_bytes() / 2).max(MIN_IO_BYTES);
         // All inputs make their first read at once.
-        let read_limit = Rc::new(Cell::new(find_read_limit() / job.inputs.len().max(1)));
+        let first_read = (find_read_limit() / job.inputs.len().max(1)).max(MIN_IO_BYTES / 4);
+        let read_limit = Rc::new(Cell::new(first_read));
         let mut cursor = MergeCursor::new(open_sources(job, &self.cache, table_bytes, &read_limit));
         cursor.seek(&[]).await?;
         let input_runs = job.inputs.iter().map(|input| input.id);
