@@ -55,7 +55,7 @@ fn region_that_is_filled_from_an_old_backup_equals_its_partner() {
     expect_failure(west, &fill, 2, "region add");
     for (home, name, other) in [(east, "west", west), (west, "east", east)] {
         wait_until("the region is added", || {
-            run_coronet(home, &["region", "add", name, other]).status.success()
+            run_coronet(home, &["region", "add", name, other, "--yes"]).status.success()
         });
     }
     expect_failure(west, &format!("restore {repository}"), 5, "--from-region east");
