@@ -4,7 +4,6 @@ const assert = require("node:assert/strict");
 const { once } = require("node:events");
 const { test } = require("node:test");
 
-const { RedisStore } = require("connect-redis");
 const express = require("express");
 const session = require("express-session");
 const Redis = require("ioredis");
@@ -20,6 +19,7 @@ async function connect(t, url) {
 }
 
 async function startServer(t, url) {
+  const { RedisStore } = await import("connect-redis");
   const store = new RedisStore({ client: await connect(t, url) });
   const app = express().use(session({ store, secret: "test", resave: false, saveUninitialized: false }));
   app.get("/login", (request, response) => response.send((request.session.user = "zoë")));
