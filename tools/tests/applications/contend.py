@@ -155,7 +155,9 @@ def check_library(name: str, command: str, nodes: Nodes) -> list[str]:
         assert any(text == NO_REPLY for _, text in relay.failures), "the kill has hit no command"
         for verb in set(clients[0].verbs):
             assert clients[0].call(verb, f"{name}:{verb}:alone") == 1, f"{verb} of {name} fails without a rival"
-        refusals = {text for _, text in relay.failures if text.startswith("UNSUPPORTED")}
+        # Libraries only probe for CLIENT MAINT_NOTIFICATIONS, which Valkey lacks too.
+        texts = (text for _, text in relay.failures if "MAINT_NOTIFICATIONS" not in text)
+        refusals = {text for text in texts if text.startswith("UNSUPPORTED")}
         return [*refusals, *contest.find_violations(clients[0], relay.failures)]
 
 
