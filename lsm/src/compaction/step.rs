@@ -202,7 +202,9 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Yields, or sleeps if the pacer requires a pause after `bytes`. Returns the pause.
     async fn pace_compaction(&self, bytes: usize) -> Duration {
-        let urgency = if self.compactor.is_awaited() { 1.0 } else { self.wal.pacer().urgency() };
+        let is_urgent =
+            self.compactor.is_awaited() || self.is_disk_full() || self.wal.is_disk_full();
+        let urgency = if is_urgent { 1.0 } else { self.wal.pacer().urgency() };
         let pause = self.engine.pause_after(Work::Compaction, urgency, bytes).await;
         self.stats.update(|stats| stats.compaction_paced_micros += pause.as_micros() as u64);
         pause

@@ -63,6 +63,8 @@ const CLIENT_VARIABLES: &[&str] = &[
     "CORONET_USER",
     "CORONET_PASSWORD",
     "CORONET_PASSWORD_FILE",
+    "CORONET_BACKUP_KEY_FILE",
+    "CORONET_HISTORY",
 ];
 
 /// All settings. Each field names its setting.
@@ -345,6 +347,7 @@ mod tests {
             ("CORONET_PORT", "tcp://10.0.0.9:4720"),
             ("CORONET_LISTEN_CLIENT", "127.0.0.1:1"),
             ("CORONET_KEYSPACE", "carts"),
+            ("CORONET_HISTORY", ""),
             ("CORONET_INSECURE", "true"),
             ("PATH", "/x"),
         ];

@@ -64,6 +64,7 @@ pub(super) fn refuse_unused(options: &CliArgs, matches: &ArgMatches) -> Result<(
         Scope::Named(_) | Scope::Unused if keyspace == DEFAULT_NAME => None,
         Scope::Named(name) if name == keyspace => None,
         Scope::Named(name) => Some(format!("names the keyspace {name}, not {keyspace}")),
+        _ if command == "restore" => Some("selects keyspaces with --only".to_owned()),
         Scope::Unused | Scope::Refused => Some("cannot be limited to one keyspace".to_owned()),
     };
     if let Some(refusal) = refusal {

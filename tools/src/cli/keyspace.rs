@@ -127,7 +127,7 @@ pub struct SettingArgs {
     /// Size the filters of new SSTables, 1 to 32 bits per key. Empty restores the default, 10.
     #[arg(long, value_name = "BITS")]
     pub filter_bits: Option<String>,
-    /// Compress new SSTables with none, lz4 or zstd, or one per level as in `none/lz4/zstd`.
+    /// Compress new files with none, lz4 or zstd, or one per level as in `none/lz4/zstd`.
     /// Empty restores the default, lz4.
     #[arg(long, value_name = "CODECS")]
     pub compression: Option<String>,

@@ -71,6 +71,8 @@ fn flag_that_is_misplaced_ignored_or_drops_data_is_explained() {
         ("scrub --now --keyspace default", 0, ""),
         ("--keyspace default accept-loss --yes", 2, "omit --keyspace"),
         ("truncate default --yes --keyspace carts", 2, "names the keyspace default, not carts"),
+        ("--keyspace shop restore backups", 2, "selects keyspaces with --only"),
+        ("backup rm backups --keep 0", 2, "use a number from 1 on"),
         ("--keyspace default restore backups --overwrite --yes", 2, "omit --keyspace"),
         ("doctor --addr 127.0.0.1:1", 2, "omit --addr"),
         ("ls --monotonic", 2, "omit --sloppy and --monotonic"),

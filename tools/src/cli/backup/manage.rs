@@ -58,7 +58,7 @@ pub struct RmArgs {
     #[arg(required_unless_present = "keep", conflicts_with = "keep")]
     names: Vec<String>,
     /// Remove all backups before the newest N that lack no node.
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = |text: &str| text.parse::<NonZeroUsize>().or(Err("use a number from 1 on")))]
     keep: Option<NonZeroUsize>,
     /// Confirm the removal of named backups after which none with all nodes remains.
     #[arg(long)]

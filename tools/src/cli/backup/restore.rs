@@ -112,7 +112,9 @@ fn parse_part(text: &str) -> Result<Part, &'static str> {
 /// Refuses the global option `keyspace` without --only, because it does not narrow a restore.
 pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit, CliError> {
     if keyspace != DEFAULT_NAME && args.only.is_empty() {
-        return Err(CliError::usage("--keyspace does not apply to a restore: use --only"));
+        return Err(CliError::usage(
+            "CORONET_KEYSPACE does not limit a restore: use --only, or unset it",
+        ));
     }
     let mut reader = open_selection(args).await?;
     let transport = connect_target(addr, args).await?;
