@@ -335,9 +335,7 @@ impl<E: Env> WalInner<E> {
         if let Some(active) = &mut state.active_segment {
             active.written = written;
         }
-        let now = self.env.now();
-        self.throttle.record_commit(buf.len(), now);
-        self.pacer.record_request(buf.len(), now);
+        self.throttle.record_commit(buf.len(), self.env.now());
         if state.buffers.len() < MAX_POOLED_BUFFERS && buf.capacity() <= 2 * MAX_GROUP_BYTES {
             state.buffers.push(buf);
         }

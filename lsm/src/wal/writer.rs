@@ -140,6 +140,8 @@ impl<E: Env> Writer<E> {
         let buf = write_pages(&inner, &active.segment, active.offset, buf, is_synced).await?;
         active.offset += len;
         active.last = group.last();
+        // The padding causes no background work.
+        inner.pacer.record_request(header.len as usize, inner.env.now());
         inner.record_write(len, buf, active.offset, active.segment.len - active.offset);
         Ok(WrittenExtent {
             file: active.segment.file.clone(),

@@ -313,7 +313,7 @@ fn preempting_compaction_never_overlaps_the_output_of_the_preempted_one() {
     assert_eq!(sim.block_on(collect_entries(&engine, ScanRange::default())), expected);
 }
 
-/// Level 0 is compacted beside small commits, and without them.
+/// Level 0 is compacted beside small commits, at the lowest rate, and without them.
 #[test]
 fn compaction_is_spread_out_while_there_are_commits() {
     let [alone, beside] = [false, true].map(|has_commits| {
@@ -338,7 +338,7 @@ fn compaction_is_spread_out_while_there_are_commits() {
                 env.sleep(Duration::from_micros(500)).await;
             }
             let stats = engine.stats();
-            assert_eq!(stats.compaction_limit_bytes_per_second > 0, has_commits);
+            assert_eq!(stats.compaction_limit_bytes_per_second >> 20, 16 * u64::from(has_commits));
             assert_eq!(stats.commit_latency.count(), stats.wal_writes);
             assert_eq!(
                 collect_entries(&engine, ScanRange::default()).await.len(),
@@ -347,7 +347,7 @@ fn compaction_is_spread_out_while_there_are_commits() {
             stats.compaction_paced_micros
         })
     });
-    assert!(alone == 0 && (20_000..300_000).contains(&beside), "{alone}, {beside}");
+    assert!(alone == 0 && (150_000..300_000).contains(&beside), "{alone}, {beside}");
 }
 
 /// FIFO with short windows leaves one run per flush. After the switch to leveled compaction they
