@@ -59,6 +59,15 @@ fn bounded_tree_writes_less_than_leveled_and_takes_less_space_than_lazy_leveled(
 }
 
 #[test]
+fn level_1_grows_only_for_large_memtables() {
+    let fit = |mib: u64| CompactionPolicy::bounded().fit_to_memtable(mib << 20);
+    assert_eq!(
+        [1, 64, 256].map(|mib| fit(mib).tree().unwrap().level1_bytes >> 20),
+        [768, 768, 3072]
+    );
+}
+
+#[test]
 fn proposed_policy_is_for_empty_keyspaces_and_lasts_once_it_is_stored() {
     let (old, new) = (Options::tiny().compaction, CompactionPolicy::bounded());
     for is_stored in [false, true] {

@@ -313,10 +313,12 @@ fn preempting_compaction_never_overlaps_the_output_of_the_preempted_one() {
     assert_eq!(sim.block_on(collect_entries(&engine, ScanRange::default())), expected);
 }
 
-/// Level 0 is compacted beside small commits, at the lowest rate, and without them.
+/// Level 0 is compacted beside small commits, at the lowest rate. Not so without them, or after
+/// the disk was full.
 #[test]
 fn compaction_is_spread_out_while_there_are_commits() {
-    let [alone, beside] = [false, true].map(|has_commits| {
+    let cases = [(false, false), (true, false), (true, true)];
+    let [alone, beside, after_full] = cases.map(|(has_commits, is_full)| {
         let sim = Sim::new(15);
         let env = &sim.node_env("a");
         sim.block_on(async {
@@ -329,25 +331,30 @@ fn compaction_is_spread_out_while_there_are_commits() {
                 write_batch(env, &engine, &batch).await;
                 engine.flush().await.unwrap();
             }
-            env.sleep(Duration::from_secs(1)).await;
+            // Until the flushes no longer count as a burst.
+            env.sleep(Duration::from_secs(5)).await;
+            let capacity = is_full.then(|| env.disk().used() + (256 << 10));
+            env.disk().set_faults(coronet_sim::Faults { capacity, ..coronet_sim::Faults::none() });
             engine.set_policy(CompactionPolicy::leveled()).await.unwrap();
+            if is_full {
+                env.sleep(Duration::from_millis(100)).await;
+                env.disk().set_faults(coronet_sim::Faults::none());
+            }
             while engine.stats().compactions == 0 {
                 if has_commits {
-                    put_entry(env, &engine, b"key", b"value").await;
+                    crate::engine_support::delete_key(env, &engine, b"key").await;
                 }
                 env.sleep(Duration::from_micros(500)).await;
             }
             let stats = engine.stats();
             assert_eq!(stats.compaction_limit_bytes_per_second >> 20, 16 * u64::from(has_commits));
             assert_eq!(stats.commit_latency.count(), stats.wal_writes);
-            assert_eq!(
-                collect_entries(&engine, ScanRange::default()).await.len(),
-                4096 + usize::from(has_commits)
-            );
+            assert_eq!(collect_entries(&engine, ScanRange::default()).await.len(), 4096);
             stats.compaction_paced_micros
         })
     });
     assert!(alone == 0 && (150_000..300_000).contains(&beside), "{alone}, {beside}");
+    assert!((1..50_000).contains(&after_full), "{after_full}");
 }
 
 /// FIFO with short windows leaves one run per flush. After the switch to leveled compaction they

@@ -4,6 +4,8 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::process::{Output, Stdio};
 
+use coronet_net::client::blocking::Client;
+
 use crate::cluster::wait_until;
 use crate::{expect_failure, press_ctrl_c, run_line, split_words, start_node, support};
 
@@ -83,6 +85,31 @@ fn flag_that_is_misplaced_ignored_or_drops_data_is_explained() {
     ] {
         expect_failure(&server.addr, line, code, message);
     }
+}
+
+#[test]
+fn values_are_compressed_unless_the_keyspace_turns_that_off() {
+    let (_scratch, server) = start_node();
+    run_line(&server.addr, "keyspace create plain --compression none");
+    let client = Client::connect(server.addr.as_str()).unwrap();
+    let mut before = 0;
+    let [packed, plain] = ["default", "plain"].map(|name| {
+        let keyspace = client.keyspace(name);
+        (0..200_u8).for_each(|n| drop(keyspace.put(&[n + 1], &b"some text ".repeat(100)).unwrap()));
+        run_line(&server.addr, &format!("compact {name}"));
+        let bytes = client.stats().unwrap().get("engine.table_bytes").unwrap();
+        bytes - std::mem::replace(&mut before, bytes)
+    });
+    assert!(plain > 200_000 && packed < plain / 3, "{packed}, {plain}");
+}
+
+#[test]
+fn restore_names_the_variable_that_does_not_limit_it() {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_coronet"));
+    command.args(["--addr", "127.0.0.1:1", "restore", "backups"]).env("CORONET_KEYSPACE", "shop");
+    let output = command.output().unwrap();
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && text.contains("CORONET_KEYSPACE"), "{output:?}");
 }
 
 #[test]
