@@ -96,7 +96,7 @@ pub trait File: Clone + 'static {
     /// The file's length in bytes.
     fn len(&self) -> impl Future<Output = io::Result<u64>>;
 
-    /// Truncates the file or extends it with zeros. Slow.
+    /// Truncates the file or extends it with zeros for which the disk has room. Slow.
     fn set_len(&self, len: u64) -> impl Future<Output = io::Result<()>>;
 }
 

@@ -6,14 +6,23 @@
 use super::BlockKey;
 use crate::Result;
 use crate::block::Block;
+use ahash::RandomState;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-#[derive(Default)]
-pub(super) struct SingleFlight(RefCell<BTreeMap<BlockKey, Rc<PendingLoad>>>);
+/// A load has a [`PendingLoad`] only once it has a follower. Seeded and never iterated, so deterministic.
+#[allow(clippy::disallowed_types)]
+type Loads = std::collections::HashMap<BlockKey, Option<Rc<PendingLoad>>, RandomState>;
+
+pub(super) struct SingleFlight(RefCell<Loads>);
+
+impl Default for SingleFlight {
+    fn default() -> Self {
+        SingleFlight(Loads::with_hasher(RandomState::with_seeds(1, 2, 3, 4)).into())
+    }
+}
 
 pub(super) enum LoadRole<'a> {
     /// Must load the block.
@@ -25,12 +34,11 @@ pub(super) enum LoadRole<'a> {
 impl SingleFlight {
     pub fn join(&self, key: BlockKey) -> LoadRole<'_> {
         let mut loads = self.0.borrow_mut();
-        if let Some(load) = loads.get(&key) {
-            return LoadRole::Follower(load.clone());
+        if let Some(load) = loads.get_mut(&key) {
+            return LoadRole::Follower(load.get_or_insert_default().clone());
         }
-        let load = Rc::<PendingLoad>::default();
-        loads.insert(key, load.clone());
-        LoadRole::Leader(LoadLeader { loads: self, key, load })
+        loads.insert(key, None);
+        LoadRole::Leader(LoadLeader { loads: self, key, block: None })
     }
 }
 
@@ -67,27 +75,20 @@ impl PendingLoad {
 pub(super) struct LoadLeader<'a> {
     loads: &'a SingleFlight,
     key: BlockKey,
-    load: Rc<PendingLoad>,
+    block: Option<Result<Block>>,
 }
 
 impl LoadLeader<'_> {
-    pub fn finish(self, block: Result<Block>) {
-        // Two references are the map's and the leader's own; more belong to followers.
-        if Rc::strong_count(&self.load) > 2 {
-            self.load.0.borrow_mut().block = Some(block);
-        }
+    pub fn finish(mut self, block: Result<Block>) {
+        self.block = Some(block);
     }
 }
 
 impl Drop for LoadLeader<'_> {
     fn drop(&mut self) {
-        self.loads.0.borrow_mut().remove(&self.key);
-        let followers = {
-            let mut state = self.load.0.borrow_mut();
-            state.has_ended = true;
-            std::mem::take(&mut state.followers)
-        };
-        followers.into_iter().for_each(Waker::wake);
+        let Some(Some(load)) = self.loads.0.borrow_mut().remove(&self.key) else { return };
+        let ended = State { block: self.block.take(), has_ended: true, followers: Vec::new() };
+        load.0.replace(ended).followers.into_iter().for_each(Waker::wake);
     }
 }
 

@@ -3,7 +3,6 @@
 use super::{Keyspace, KeyspaceTree};
 use crate::cache::SummaryBuilder;
 use crate::env::{Env, Nanos};
-use crate::read::find_candidates;
 use crate::summary_file::{SummaryFile, read_summaries, to_summary_path, write_summaries};
 use crate::table::Table;
 use crate::{Summarizer, key_hash};
@@ -65,8 +64,7 @@ impl<E: Env> Keyspace<E> {
         }
         tree.versions.with(|version| {
             version.quarantine.check_key(tree.dir(), key, None).ok()?;
-            let tables = find_candidates(version, key).map(|(_, live)| live.file());
-            let mut tables = tables.filter(|table| table.may_contain_cached(hash) != Some(false));
+            let mut tables = tree.find_possible_tables(version, key, hash);
             let newest =
                 if seeded(Bug::SummaryOfOlderTable) { tables.last() } else { tables.next() };
             f(newest.filter(|table| !table.has_damage())?)

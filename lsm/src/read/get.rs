@@ -497,6 +497,18 @@ impl<E: Env> KeyspaceTree<E> {
         Ok(found)
     }
 
+    /// The SSTables that may hold `key`, as far as their cached filters tell, newest data first.
+    pub(crate) fn find_possible_tables<'a>(
+        &self,
+        version: &'a Version<E>,
+        key: &'a [u8],
+        hash: u64,
+    ) -> impl Iterator<Item = &'a Rc<Table<E>>> {
+        let first_run = self.engine.locations.find(version, key, hash).map_or(0, |it| it.run);
+        let tables = find_candidates_from(first_run, version, key).map(|it| it.live.file());
+        tables.filter(move |table| table.may_contain_cached(hash) != Some(false))
+    }
+
     /// Leaves the point reads of `repeat` out of the statistics.
     pub fn repeat_reads<R>(&self, repeat: impl FnOnce() -> R) -> R {
         let counts = self.save_lookup_counts();

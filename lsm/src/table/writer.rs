@@ -20,6 +20,9 @@ use std::rc::Rc;
 const DEFAULT_WRITE_BYTES: usize = 512 << 10;
 /// Capacity of the write buffer beyond the write size, for the block that fills it.
 const BUFFER_SLACK_BYTES: usize = 64 << 10;
+/// A file is allocated 8 times as far ahead as it has been written, up to 16 MiB.
+const ALLOCATION_FACTOR: u64 = 8;
+const MAX_ALLOCATED_AHEAD: u64 = 16 << 20;
 /// Key and value bytes processed between two yields.
 const YIELD_BYTES: usize = 16 << 10;
 /// Hashes added to the filter between two yields.
@@ -64,6 +67,8 @@ pub struct TableWriter<E: Env> {
     /// Bytes of the current block that came from memory.
     warm_bytes: usize,
     written_bytes: u64,
+    /// Where the next allocation is due; 0 before the first.
+    allocated_bytes: u64,
     bytes_since_yield: usize,
     smallest: Option<Box<[u8]>>,
     last_key: Vec<u8>,
@@ -101,6 +106,7 @@ impl<E: Env> TableWriter<E> {
             warm_cache: None,
             warm_bytes: 0,
             written_bytes: 0,
+            allocated_bytes: 0,
             bytes_since_yield: 0,
             smallest: None,
             last_key: Vec::new(),
@@ -202,6 +208,7 @@ impl<E: Env> TableWriter<E> {
     pub async fn drain(&mut self) -> Result<()> {
         self.bytes_since_yield = 0;
         if self.buffer.len() >= self.write_bytes {
+            self.allocate_ahead().await?;
             self.write_buffer().await?;
         }
         self.env.coop().await;
@@ -258,6 +265,31 @@ impl<E: Env> TableWriter<E> {
         self.block.clear();
         self.block_blob_bytes = 0;
         Ok(())
+    }
+
+    /// A write that extends its file needs a worker thread of the kernel, and a change of the journal.
+    async fn allocate_ahead(&mut self) -> Result<()> {
+        let end = self.offset();
+        if end <= self.allocated_bytes {
+            return Ok(());
+        }
+        let ahead = (ALLOCATION_FACTOR * end).min(MAX_ALLOCATED_AHEAD);
+        self.allocated_bytes = (end + ahead).next_multiple_of(PAGE_BYTES as u64);
+        let allocated = self.file.set_len(self.allocated_bytes).await;
+        match allocated.map_err(|e| Error::io("allocate", &self.path, &e)) {
+            // The table may still fit, and may be the one that frees space.
+            Err(error) if error.is_disk_full() && !seeded(Bug::AllocationFailsTable) => Ok(()),
+            allocated => allocated,
+        }
+    }
+
+    /// Frees what was allocated and not written, also by an allocation that has failed halfway. The
+    /// footer must end the file.
+    async fn cut_file(&self) -> Result<()> {
+        if self.allocated_bytes <= self.written_bytes {
+            return Ok(());
+        }
+        self.file.set_len(self.written_bytes).await.map_err(|e| Error::io("cut", &self.path, &e))
     }
 
     /// Writes the whole pages of the buffer; the rest stays in it.
@@ -324,8 +356,15 @@ impl<E: Env> TableWriter<E> {
         };
         self.buffer.extend_from_slice(&footer.encode());
         self.write_buffer().await?;
+        let is_cut_late = seeded(Bug::TableCutAfterSync);
+        if !is_cut_late {
+            self.cut_file().await?;
+        }
         if !seeded(Bug::TableNotSynced) {
             self.file.sync().await.map_err(|e| Error::io("sync", &self.path, &e))?;
+        }
+        if is_cut_late {
+            self.cut_file().await?;
         }
         Ok(footer.info(&smallest, &self.last_key))
     }

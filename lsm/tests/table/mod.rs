@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
+mod allocation;
 mod damage;
 mod reads;
 

@@ -6,6 +6,7 @@
 //! small pages on first touch, and a helper thread populates huge pages ahead of the allocator
 //! (`docs/decisions/0016-prefaulted-memory.md`).
 
+use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ const RESERVE_DIVISOR: usize = 8;
 const UNPOPULATED_BYTES: usize = 384 << 20;
 /// Pages are populated one huge page at a time.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
+/// Above the 3 ms that the scheduler gives a thread at most, and about the time of one huge page.
+const SLICE_NANOS: u64 = 6_000_000;
 /// The allocator maps arenas of at least 1 GiB; smaller mappings belong to something else.
 const MIN_ARENA_BYTES: usize = 512 << 20;
 
@@ -35,9 +38,32 @@ const MIN_ARENA_BYTES: usize = 512 << 20;
 pub(super) fn start_thread(core_cpus: &[usize], local_cpus: Vec<usize>, sized_bytes: u64) {
     let mut arenas = Vec::new();
     if find_new_arenas(&mut arenas).is_some() {
-        let populate = move || _ = populate_ahead(arenas, sized_bytes);
+        let populate = move || {
+            let _ = lengthen_slice();
+            populate_ahead(arenas, sized_bytes);
+        };
         let _ = spawn_helper_among("prefault", local_cpus, core_cpus, populate);
     }
+}
+
+/// Since Linux 6.12, a thread that wakes up preempts one with a longer time slice. Otherwise a core on
+/// this CPU waits for the whole page, and reads have a p99 of 1.4 instead of 0.4 ms while memory grows.
+#[allow(unsafe_code)]
+fn lengthen_slice() -> io::Result<()> {
+    let attributes = libc::sched_attr { sched_runtime: SLICE_NANOS, ..read_scheduling()? };
+    // SAFETY: the structure names its own size, and outlives the call.
+    let status = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
+    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+#[allow(unsafe_code)]
+fn read_scheduling() -> io::Result<libc::sched_attr> {
+    // SAFETY: plain data, for which all zeros is valid.
+    let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
+    let size = size_of_val(&attributes);
+    // SAFETY: the kernel writes at most `size` bytes.
+    let status = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) };
+    if status == 0 { Ok(attributes) } else { Err(io::Error::last_os_error()) }
 }
 
 fn populate_ahead(mut arenas: Vec<Arena>, sized_bytes: u64) -> Option<()> {
@@ -164,6 +190,19 @@ mod tests {
     fn reserve_stays_within_the_sizing_rule_on_a_large_machine() {
         let target_for = |mib: usize| compute_target_bytes(mib << 20, 1 << 40, 1408 << 20) >> 20;
         assert_eq!([256, 800, 1030].map(target_for), [544, 1024, 1024]);
+    }
+
+    #[test]
+    fn longer_slice_changes_no_priority() {
+        let before = read_scheduling().unwrap();
+        lengthen_slice().unwrap();
+        let after = read_scheduling().unwrap();
+        assert_eq!(
+            (after.sched_policy, after.sched_nice),
+            (before.sched_policy, before.sched_nice)
+        );
+        // Older kernels report no slice.
+        assert_eq!(after.sched_runtime, if before.sched_runtime == 0 { 0 } else { SLICE_NANOS });
     }
 
     const SAMPLE_MAPS: &str = "\

@@ -30,6 +30,7 @@ mod request;
 mod scripts;
 pub mod shard;
 pub(crate) mod state_file;
+mod task_pool;
 
 pub use self::core::{ControlRole, NodeCore};
 pub use cluster::{

@@ -172,10 +172,13 @@ impl RtFile {
         self.fsync(types::FsyncFlags::empty()).await
     }
 
-    /// Reserves blocks up to `len`, so that a full disk fails here and not in a later write.
+    /// A longer file gets its blocks, so that a full disk fails here and not in a later write.
     #[allow(unsafe_code)]
-    async fn allocate(&self, len: u64) -> io::Result<()> {
-        let entry = opcode::Fallocate::new(self.ring_fd(), len).build();
+    async fn resize(&self, len: u64, is_longer: bool) -> io::Result<()> {
+        let entry = match is_longer {
+            true => opcode::Fallocate::new(self.ring_fd(), len).build(),
+            false => opcode::Ftruncate::new(self.ring_fd(), len).build(),
+        };
         let resources = OpResources { _file: Some(Rc::clone(&self.fd)), ..OpResources::default() };
         // SAFETY: the operation has no pointers.
         unsafe { Op::submit(&self.ring, entry, resources) }.await.0.map(drop)
@@ -234,13 +237,13 @@ impl File for RtFile {
 
     async fn set_len(&self, len: u64) -> io::Result<()> {
         let file = self.to_std()?;
-        if len > file.metadata()?.len() {
-            match self.allocate(len).await {
-                Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
-                other => return other,
+        match self.resize(len, len > file.metadata()?.len()).await {
+            // Some file systems cannot allocate, and the ring truncates only since Linux 6.9.
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINVAL)) => {
+                file.set_len(len)
             }
+            resized => resized,
         }
-        file.set_len(len)
     }
 }
 

@@ -225,6 +225,10 @@ crate::named_enum! {
         WalTruncatedEarly = "wal-truncated-early",
         /// An SSTable is added to the manifest before it is synced.
         TableNotSynced = "table-not-synced",
+        /// The allocated end of an SSTable is cut off only after its sync.
+        TableCutAfterSync = "table-cut-after-sync",
+        /// An SSTable that fits on the disk fails, because the space ahead of it does not.
+        AllocationFailsTable = "allocation-fails-table",
         /// A blob file is not synced before the manifest refers to it.
         BlobNotSynced = "blob-not-synced",
         /// A version edit is written as two records: removed SSTables, then added ones.

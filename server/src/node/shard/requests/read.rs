@@ -38,6 +38,7 @@ use crate::node::shard::error::RequestError;
 use crate::node::shard::object_view::{ObjectView, resolve_conflict_policy};
 use crate::node::shard::request::ReplyState;
 use crate::node::shard::store::{OpenKeyspace, Store};
+use crate::node::task_pool::{Job, TaskPool};
 use crate::node::{CoreId, NodeEnv, PendingReply, to_nanos};
 
 /// Per data core: the indexes of about 15 million members.
@@ -49,6 +50,7 @@ const MAX_EXCERPT_BYTES: usize = 4 * MAX_RECORD_BYTES;
 
 /// A read that waits for this core's copy.
 struct DiskRead<E: NodeEnv> {
+    reads: Rc<Reads<E>>,
     keyspace: Rc<OpenKeyspace<E>>,
     engine_key: Vec<u8>,
     client: ClientReply,
@@ -56,6 +58,12 @@ struct DiskRead<E: NodeEnv> {
     request: Option<GetRequest>,
     /// Other replicas then confirm the copy, on the fast path.
     needs_quorum: bool,
+}
+
+impl<E: NodeEnv> Job for DiskRead<E> {
+    async fn run(self) {
+        Rc::clone(&self.reads).get_from_disk(self).await;
+    }
 }
 
 pub(super) struct Reads<E: NodeEnv> {
@@ -67,6 +75,7 @@ pub(super) struct Reads<E: NodeEnv> {
     engine_key: RefCell<Vec<u8>>,
     cutter: RefCell<ExcerptCutter>,
     shared: SharedReads<E>,
+    disk_reads: TaskPool<DiskRead<E>>,
 }
 
 impl<E: NodeEnv> Reads<E> {
@@ -84,6 +93,7 @@ impl<E: NodeEnv> Reads<E> {
             engine_key: RefCell::default(),
             cutter: RefCell::new(ExcerptCutter::new(MAX_ENTRY_INDEX_BYTES)),
             shared: SharedReads::new(),
+            disk_reads: TaskPool::new(),
         }
     }
 
@@ -192,6 +202,7 @@ impl<E: NodeEnv> Reads<E> {
             Err(error) if !has_others => Err(error.into()),
             Ok(_) | Err(_) => {
                 self.start_disk_read(DiskRead {
+                    reads: Rc::clone(self),
                     keyspace: Rc::clone(keyspace),
                     engine_key: std::mem::take(engine_key),
                     client: request.build_client_reply(keyspace, key.hash, reply),
@@ -278,6 +289,7 @@ impl<E: NodeEnv> Reads<E> {
         let is_healthy = replicas.moving.is_empty() && replicas.replicas.iter().all(|it| it.alive);
         if is_fast && is_healthy && keyspace.is_likely_confirmed(&self.engine_key.borrow()) {
             self.start_disk_read(DiskRead {
+                reads: Rc::clone(self),
                 keyspace: Rc::clone(keyspace),
                 engine_key: self.engine_key.take(),
                 client: build_client(),
@@ -351,17 +363,14 @@ impl<E: NodeEnv> Reads<E> {
         }
     }
 
-    fn start_disk_read(self: &Rc<Self>, read: DiskRead<E>) {
+    fn start_disk_read(&self, read: DiskRead<E>) {
         count(&self.context.counters().gets_from_disk);
-        let reads = Rc::clone(self);
-        self.context.env().spawn(TaskClass::Foreground, async move {
-            reads.get_from_disk(read).await;
-        });
+        self.disk_reads.start(self.context.env(), read);
     }
 
     /// Other replicas take over if the disk is stuck or the copy is damaged.
     async fn get_from_disk(&self, read: DiskRead<E>) {
-        let DiskRead { keyspace, engine_key, client, request, needs_quorum } = read;
+        let DiskRead { keyspace, engine_key, client, request, needs_quorum, .. } = read;
         let reply = &client.reply;
         let started = self.context.env().now();
         let Some(request) = request else {

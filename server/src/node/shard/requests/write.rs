@@ -24,6 +24,7 @@ use coronet_ring::rpc::Note;
 use coronet_ring::{CausalContext, Conflicts, PartitionId};
 
 use self::groups::Groups;
+use self::second_pass::ColdWrite;
 use super::backlog::limit_waiting_bytes;
 use super::local_write::{LocalWrite, QueuedWrite, Scratch};
 use super::parsed_write::{
@@ -39,6 +40,7 @@ use crate::node::shard::error::RequestError;
 use crate::node::shard::object_view::resolve_conflict_policy;
 use crate::node::shard::request::ReplyState;
 use crate::node::shard::store::{ClientAck, OpenKeyspace, Store, UncommittedWrite, build_delta};
+use crate::node::task_pool::TaskPool;
 use crate::node::{BlindWrites, NodeEnv, PendingReply};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,6 +70,7 @@ pub(super) struct Writes<E: NodeEnv> {
     scratch: Rc<RefCell<Scratch>>,
     queued_bytes: Rc<Cell<usize>>,
     groups: Groups<E>,
+    cold_writes: TaskPool<ColdWrite<E>>,
     /// Identifies the commit of the next write that the control core coordinates.
     next_rpc_id: Cell<u64>,
 }
@@ -87,6 +90,7 @@ impl<E: NodeEnv> Writes<E> {
             scratch: Rc::default(),
             queued_bytes: Rc::default(),
             groups: Groups::new(),
+            cold_writes: TaskPool::new(),
             next_rpc_id: Cell::new(Operation::first_rpc_id(context.me())),
         }
     }

@@ -13,7 +13,6 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CachedRead, Error};
 use coronet_probe::{Mark, mark};
 use coronet_ring::causality::replacement::Replacement;
@@ -24,6 +23,7 @@ use super::keyspaces::OpenKeyspace;
 use super::reader::TreeReader;
 use crate::node::NodeEnv;
 use crate::node::map::{Map, new_map};
+use crate::node::task_pool::{Job, TaskPool};
 
 const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A typed value of this size takes about 0.1 ms to decode and encode.
@@ -65,6 +65,40 @@ pub(super) struct KeyLocks<E: NodeEnv> {
     last_id: Cell<UpdateId>,
     /// Reused for the stored object, which an update cannot borrow from the engine that it writes.
     stored_copy: Cell<Vec<u8>>,
+    readers: TaskPool<LockedKey<E>>,
+}
+
+/// Reads the object of a locked key, and runs the updates that are queued until none is left.
+struct LockedKey<E: NodeEnv> {
+    store: Rc<Store<E>>,
+    tree: TreeReader<E>,
+    lock_key: LockKey,
+    replacement: Option<Replacement>,
+}
+
+impl<E: NodeEnv> Job for LockedKey<E> {
+    async fn run(self) {
+        let LockedKey { store, tree, lock_key, replacement } = self;
+        let mut known = match replacement {
+            Some(replacement) => store.replace_by_head(&tree, &lock_key, &replacement).await,
+            None => None,
+        };
+        loop {
+            let read = match known.take() {
+                Some(read) => read,
+                None => tree.get_latest(&lock_key.1).await,
+            };
+            if read.as_ref().is_ok_and(|it| it.as_deref().is_some_and(is_slow_to_update)) {
+                for _ in 0..YIELDS_BEFORE_SLOW_UPDATE {
+                    store.context.env().coop().await;
+                }
+            }
+            store.run_updates(&lock_key, read);
+            if store.key_locks.try_unlock(&lock_key) {
+                break;
+            }
+        }
+    }
 }
 
 impl<E: NodeEnv> KeyLocks<E> {
@@ -73,6 +107,7 @@ impl<E: NodeEnv> KeyLocks<E> {
             queues: RefCell::new(new_map()),
             last_id: Cell::new(0),
             stored_copy: Cell::default(),
+            readers: TaskPool::new(),
         }
     }
 
@@ -224,43 +259,12 @@ impl<E: NodeEnv> Store<E> {
         if let Some(ingestion) = self.ingestions.find_owner(keyspace.id, key) {
             ingestion.update_after_commit(self, key, update);
         } else if let Err(update) = self.key_locks.enqueue_update(keyspace.id, key, update) {
-            self.lock_and_read(keyspace, key.to_vec(), replacement, update);
+            let lock_key = (keyspace.id, key.to_vec());
+            self.key_locks.lock_key(lock_key.clone(), update);
+            let (store, tree) = (Rc::clone(self), keyspace.tree.clone());
+            let locked = LockedKey { store, tree, lock_key, replacement };
+            self.key_locks.readers.start(self.context.env(), locked);
         }
-    }
-
-    /// Locks a key, reads its object and runs the updates that are queued until none is left.
-    fn lock_and_read(
-        self: &Rc<Self>,
-        keyspace: &OpenKeyspace<E>,
-        key: Vec<u8>,
-        replacement: Option<Replacement>,
-        first: KeyUpdate<E>,
-    ) {
-        let lock_key = (keyspace.id, key);
-        self.key_locks.lock_key(lock_key.clone(), first);
-        let store = Rc::clone(self);
-        let tree = keyspace.tree.clone();
-        self.context.env().spawn(TaskClass::Foreground, async move {
-            let mut known = match replacement {
-                Some(replacement) => store.replace_by_head(&tree, &lock_key, &replacement).await,
-                None => None,
-            };
-            loop {
-                let read = match known.take() {
-                    Some(read) => read,
-                    None => tree.get_latest(&lock_key.1).await,
-                };
-                if read.as_ref().is_ok_and(|it| it.as_deref().is_some_and(is_slow_to_update)) {
-                    for _ in 0..YIELDS_BEFORE_SLOW_UPDATE {
-                        store.context.env().coop().await;
-                    }
-                }
-                store.run_updates(&lock_key, read);
-                if store.key_locks.try_unlock(&lock_key) {
-                    break;
-                }
-            }
-        });
     }
 
     /// Runs the queue of a key, up to the first update that is slow.

@@ -31,6 +31,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::GivenTokenNotAgreed,
         Bug::MissedRunIgnored,
         Bug::FlushLosesSums,
+        Bug::TableCutAfterSync,
+        Bug::AllocationFailsTable,
         Bug::SumsIgnoreExpiring,
         Bug::RewindOneWay,
         Bug::ResidueNotAligned,

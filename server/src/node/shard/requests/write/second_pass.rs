@@ -6,17 +6,39 @@
 
 use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use crate::node::message::ClientReply;
 use crate::node::request::Order;
-use coronet_lsm::env::TaskClass;
 use futures_util::future::select;
 
 use super::{Pass, Writes};
 use crate::node::shard::context::{READ_FAILOVER_DELAY, compute_deadline};
 use crate::node::shard::error::RequestError;
 use crate::node::shard::requests::router::RoutedRequest;
+use crate::node::shard::store::TreeReader;
+use crate::node::task_pool::Job;
 use crate::node::{NodeEnv, PendingReply, to_nanos};
+
+/// A write that waits for this core's copy.
+pub(super) struct ColdWrite<E: NodeEnv> {
+    writes: Rc<Writes<E>>,
+    tree: TreeReader<E>,
+    engine_key: Vec<u8>,
+    frame: Vec<u8>,
+    reply: PendingReply,
+    timeout: Duration,
+}
+
+impl<E: NodeEnv> Job for ColdWrite<E> {
+    async fn run(self) {
+        let ColdWrite { writes, tree, engine_key, frame, mut reply, timeout } = self;
+        select(pin!(tree.load(&engine_key)), pin!(writes.context.env().sleep(timeout))).await;
+        if let Err(error) = tree.repeat_reads(|| writes.repeat_write(&frame, &mut reply)) {
+            writes.connections.send_error(&reply, &error.after_round(reply.to.route.order));
+        }
+    }
+}
 
 impl<E: NodeEnv> Writes<E> {
     /// After a failed or slow read, the second pass leaves the write to a coordinator.
@@ -24,20 +46,19 @@ impl<E: NodeEnv> Writes<E> {
         self: &Rc<Self>,
         routed: &RoutedRequest<'_, E>,
         engine_key: Vec<u8>,
-        mut reply: PendingReply,
+        reply: PendingReply,
     ) {
         let RoutedRequest { request, keyspace, .. } = *routed;
         let deadline = to_nanos(compute_deadline(request.header, reply.to.arrived));
-        let timeout = READ_FAILOVER_DELAY.min(deadline.since(request.now) / 4);
-        let frame = request.frame.to_vec();
-        let tree = keyspace.tree.clone();
-        let writes = Rc::clone(self);
-        self.context.env().spawn(TaskClass::Foreground, async move {
-            select(pin!(tree.load(&engine_key)), pin!(writes.context.env().sleep(timeout))).await;
-            if let Err(error) = tree.repeat_reads(|| writes.repeat_write(&frame, &mut reply)) {
-                writes.connections.send_error(&reply, &error.after_round(reply.to.route.order));
-            }
-        });
+        let write = ColdWrite {
+            writes: Rc::clone(self),
+            tree: keyspace.tree.clone(),
+            engine_key,
+            frame: request.frame.to_vec(),
+            reply,
+            timeout: READ_FAILOVER_DELAY.min(deadline.since(request.now) / 4),
+        };
+        self.cold_writes.start(self.context.env(), write);
     }
 
     /// Runs on the core of the connection, which has got the outcome of the round.
