@@ -27,9 +27,9 @@ async fn write_large_table(env: &SimEnv) -> Result<TableInfo> {
     Ok(info)
 }
 
-/// Whether a file is twice as long as all values.
+/// Whether a file is longer than the whole table.
 fn has_allocated_table(env: &SimEnv) -> bool {
-    let is_long = |path: PathBuf| env.disk().read_raw(&path).unwrap().len() as u64 > 2000 * KEYS;
+    let is_long = |path: PathBuf| env.disk().read_raw(&path).unwrap().len() as u64 > 1300 * KEYS;
     list_files(env, "sst").into_iter().any(is_long)
 }
 
@@ -83,8 +83,9 @@ fn power_failure_during_a_flush_leaves_no_allocated_file_and_loses_nothing() {
             sim.block_on(write_batch(&env, &engine, &batch));
         }
         env.spawn(TaskClass::Foreground, async move { drop(engine.flush().await) });
+        let end = sim.elapsed() + Duration::from_secs(1);
         while !has_allocated_table(&env) {
-            assert!(sim.elapsed() < Duration::from_secs(60), "no table is allocated");
+            assert!(sim.elapsed() < end, "no table is allocated");
             sim.run_for(Duration::from_micros(20));
         }
         sim.run_for(Duration::from_micros(100 * seed));
