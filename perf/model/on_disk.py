@@ -1,14 +1,18 @@
 #!/usr/bin/env python3
 """Simulates loads on data far larger than memory with a cost model, and writes perf/results/on_disk.md.
 
-    perf/model/on_disk.py COSTS.json [DIR]
+    perf/model/on_disk.py COSTS.json [DIR] [--cluster NODESxDATA+CONTROL]... [--slice DIVISOR]
 
-COSTS.json is the output of `run.py`; DIR (target/release) has coronet. All times are virtual, so the
-report does not depend on this machine. Takes about 40 CPU minutes and 16 GiB of memory.
+COSTS.json is the output of `run.py`; DIR (target/release) has coronet and coronet-sim. All times are virtual, so
+the report does not depend on this machine. Takes about 25 CPU minutes and 8 GiB of memory. To look for a
+cluster, try slices first: they have a part of its cores, keys and requests, and its whole disk.
 """
 
+import argparse
+import itertools
 import json
 import pathlib
+import re
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -18,13 +22,18 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from record import record_output
 
 RECORD_BYTES = 24 + 1024
-CACHE_KIB, MEMTABLE_KIB = 256, 128
-# Of keys and values, over cache and memtable. Metadata and replaced values come on top.
-DATA_PER_MEMORY = 50
+REPLICAS = 3
+# A scale model. With 800 memtables, like 200 GiB, the run would end long before its first join, and write less.
+MEMTABLE_KIB = 128
+DATA_KIB = 200 * MEMTABLE_KIB
+# The sizing rule, for a tree that holds half as much again before a join.
+CACHE_KIB = round(0.023 * 1.5 * DATA_KIB)
 RATE = 1_000_000
-PARTITIONS = 8192
-# A slice has one of these per node, and the same share of everything else but the disk.
-CONTROL_CORES = 16
+PARTITIONS = 4096
+DISK_MB = 32_000
+SEEDS = (1, 2)
+# For a p99 of 2, 5 and 10 ms.
+CLUSTERS = ["3x96+16", "3x50+10", "3x40+8"]
 ONE_NODE = (
     "--nodes 1 --control-cores 0 --data-cores 8 --keys 400000 --cache 2MiB --memtable 4MiB --disk-bandwidth 2000"
 )
@@ -33,34 +42,30 @@ COLD_READ_RATE = 20_000
 
 @dataclass
 class Cluster:
-    read_percent: int
     nodes: int
     data_cores: int
-    disk_mb: int
+    control_cores: int
+
+    def __str__(self) -> str:
+        return f"{self.nodes} x ({self.data_cores} + {self.control_cores})"
 
     def format_options(self, divisor: int) -> str:
         cores = self.data_cores // divisor
-        keys = self.nodes * cores * (CACHE_KIB + MEMTABLE_KIB) * 1024 * DATA_PER_MEMORY // RECORD_BYTES // 3
+        keys = self.nodes * cores * DATA_KIB * 1024 // RECORD_BYTES // REPLICAS
         return (
-            f"--nodes {self.nodes} --data-cores {cores} --control-cores {CONTROL_CORES // divisor} --keys {keys}"
-            f" --partitions {PARTITIONS // divisor} --cache {CACHE_KIB}KiB --memtable {MEMTABLE_KIB}KiB"
-            f" --disk-bandwidth {self.disk_mb} --connections 1 --read-percent {self.read_percent}"
-            f" --rate {RATE // divisor} --aging-millis 300 --millis {100 if divisor == 1 else 200}"
+            f"--nodes {self.nodes} --data-cores {cores} --control-cores {self.control_cores // divisor} --keys {keys}"
+            f" --partitions {PARTITIONS} --cache {CACHE_KIB}KiB --memtable {MEMTABLE_KIB}KiB"
+            f" --disk-bandwidth {DISK_MB} --connections 1 --read-percent 0"
+            f" --rate {RATE // divisor} --aging-millis 400 --millis 200"
         )
 
 
-CLUSTERS = [Cluster(0, 9, 64, 16_000), Cluster(90, 3, 48, 8000)]
-# The first shows how optimistic a slice is; the others are smaller than those above.
-SLICED_CLUSTERS = [
-    Cluster(0, 9, 64, 16_000),
-    Cluster(0, 9, 48, 16_000),
-    Cluster(0, 6, 96, 16_000),
-    Cluster(90, 3, 32, 8000),
-]
+def parse_cluster(text: str) -> Cluster:
+    return Cluster(*map(int, re.split("[x+]", text)))
 
 
 def simulate(options: str) -> Any:
-    command = [str(CORONET), "sim", "load", "--json", "--costs", COSTS, *options.split()]
+    command = [str(args.build.resolve() / "coronet"), "sim", "load", "--json", "--costs", args.costs, *options.split()]
     return json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
 
 
@@ -83,32 +88,40 @@ def print_reads_beside_writes() -> None:
         print(f"| {window['rate']:,.0f} | {percent} | {format_p99(window, 'get')} | {format_disk(window)} |")
 
 
-def print_clusters(title: str, clusters: list[Cluster], divisor: int) -> None:
-    print(f"\n## {title}\n\nThe first row is `coronet sim load {clusters[0].format_options(divisor)}`.\n")
+def print_clusters(clusters: list[Cluster], divisor: int) -> None:
+    title = "A million writes per second" + (f", of which 1/{divisor} is simulated" if divisor > 1 else "")
+    print(f"## {title}\n\nThe first row is `coronet sim load {clusters[0].format_options(divisor)}`.\n")
     print(
-        "| reads, % | nodes x (data + control cores) | requests/s | failed | in flight | GET p99, ms | PUT p99, ms"
+        "| nodes x (data + control cores) | seed | writes/s | failed | in flight | p99, ms | CPU time, µs"
         " | busiest data, control core | per node: disk reads/s | MB/s read, written | MB/s from peers |"
     )
     print("|---" * 11 + "|")
-    for cluster in clusters:
-        window = simulate(cluster.format_options(divisor))
+    windows = []
+    for cluster, seed in itertools.product(clusters, SEEDS):
+        window = simulate(f"{cluster.format_options(divisor)} --seed {seed}")
+        windows.append(window)
         print(
-            f"| {cluster.read_percent} | {cluster.nodes} x ({cluster.data_cores} + {CONTROL_CORES})"
-            f" | {window['rate']:,.0f} | {window['failed']} | {window['in_flight']}"
-            f" | {format_p99(window, 'get')} | {format_p99(window, 'put')}"
+            f"| {cluster} | {seed} | {window['rate']:,.0f} | {window['failed']} | {window['in_flight']}"
+            f" | {format_p99(window, 'put')} | {window['micros_per_request']:.0f}"
             f" | {window['data_core']:.0%}, {window['control_core']:.0%}"
             f" | {format_disk(window)} | {window['peer_bytes'] / 1e6:.0f} |"
         )
+    print("\nOne write of the first row, over all nodes:\n\n| unit of work | count | µs |\n|---|---|---|")
+    for unit, work in sorted(windows[0]["work"].items(), key=lambda item: -item[1]["micros"]):
+        print(f"| `{unit}` | {work['count']:.2f} | {work['micros']:.1f} |")
+    print()
 
 
 if __name__ == "__main__":
-    if len(sys.argv) not in (2, 3):
-        sys.exit(__doc__)
-    COSTS = sys.argv[1]
-    CORONET = pathlib.Path(sys.argv[2] if sys.argv[2:] else "target/release", "coronet").resolve()
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("costs")
+    parser.add_argument("build", type=pathlib.Path, nargs="?", default="target/release")
+    parser.add_argument("--cluster", type=parse_cluster, action="append")
+    parser.add_argument("--slice", type=int, default=1)
+    args = parser.parse_args()
     with record_output("on_disk"):
-        print(f"# Data on disk, simulated\n\n- `perf/model/on_disk.py {COSTS}`")
-        print("- Uniform keys with 1 KiB, N = 3 in three racks, R = W = 2, sloppy quorums, durable writes, seed 1\n")
-        print_reads_beside_writes()
-        print_clusters("Clusters", CLUSTERS, 1)
-        print_clusters(f"Clusters of which 1/{CONTROL_CORES} is simulated", SLICED_CLUSTERS, CONTROL_CORES)
+        print(f"# Data on disk, simulated\n\n- `perf/model/on_disk.py {args.costs}`")
+        print("- Uniform keys with 1 KiB, N = 3 in three racks, R = W = 2, sloppy quorums, durable writes\n")
+        print_clusters(args.cluster or [parse_cluster(text) for text in CLUSTERS], args.slice)
+        if not args.cluster:
+            print_reads_beside_writes()

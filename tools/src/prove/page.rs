@@ -31,7 +31,7 @@ pub fn render(plan: &Plan<'_>, findings: &Findings, failure: Option<&str>) -> St
         let tiles = MIXES.iter().zip(&findings.runs).map(|(mix, run)| (mix.0, format_rate(run)));
         page.add_figures(&tiles.collect::<Vec<_>>()).add_table(&build_result_table(findings));
         page.add_paragraph(
-            "The model simulates a slice of this cluster with the prices of a virtual Xeon of 2 GHz, \
+            "The model simulates a slice of this cluster with the prices of a virtual AMD EPYC, \
              without TLS. It assumes a network of 50 us, disks that sync in 200 us, and unlimited \
              bandwidth of both. CPU times are per request, of all nodes together.",
         );

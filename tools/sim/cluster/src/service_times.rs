@@ -1,11 +1,14 @@
 //! The cost model: CPU time per unit of work. `perf/model/run.py` fits it to real nodes.
 
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
 use coronet_net::peer::record::RecordAction;
 use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
 use coronet_net::{Op, ParseOutcome, RequestFrame};
 use coronet_ring::rpc::{Call, CallKind, Reply};
 use coronet_server::node::CoreMessage;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// Microseconds of CPU time, the kernel's included.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
@@ -52,7 +55,7 @@ impl Default for ServiceTimes {
 /// includes flushes and compactions.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct DiskTimes {
-    /// A data core reads one block.
+    /// A data core reads one block. Each operation of a flush or compaction costs that, too.
     pub disk_read: f64,
     /// A flush or compaction writes 1 KiB.
     pub table_kib: f64,
@@ -70,49 +73,116 @@ pub struct PeerTraffic {
     pub comparisons: u64,
 }
 
-impl ServiceTimes {
-    /// One second per unit of work is beyond any machine, and keeps virtual time from overflowing.
-    pub fn is_valid(&self) -> bool {
-        [
-            self.read,
-            self.write,
-            self.written_kib,
-            self.rpc,
-            self.client_segment,
-            self.peer_segment,
-            self.wire_kib,
-            self.wakeup,
-            self.sync,
-        ]
-        .iter()
-        .all(|micros| (0.0..=1e6).contains(micros))
+/// The units of work, named like their prices.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unit {
+    Read,
+    Write,
+    WrittenKib,
+    Rpc,
+    ClientSegment,
+    PeerSegment,
+    WireKib,
+    Wakeup,
+    Sync,
+    DiskRead,
+    /// A read or write in the background, at the price of [`Unit::DiskRead`].
+    TableOperation,
+    TableKib,
+}
+
+/// How much of a unit was done, and its CPU time.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub struct Work {
+    pub count: f64,
+    pub micros: f64,
+}
+
+/// Prices the work of a node, in microseconds, and adds it up by unit.
+pub(super) struct Bill {
+    times: ServiceTimes,
+    pub disk_times: Cell<DiskTimes>,
+    counts: [Cell<f64>; Unit::ALL.len()],
+}
+
+impl Unit {
+    const ALL: [Unit; 12] = [
+        Unit::Read,
+        Unit::Write,
+        Unit::WrittenKib,
+        Unit::Rpc,
+        Unit::ClientSegment,
+        Unit::PeerSegment,
+        Unit::WireKib,
+        Unit::Wakeup,
+        Unit::Sync,
+        Unit::DiskRead,
+        Unit::TableOperation,
+        Unit::TableKib,
+    ];
+}
+
+impl Bill {
+    pub fn new(times: ServiceTimes) -> Self {
+        Bill { times, disk_times: Cell::default(), counts: Default::default() }
     }
 
-    pub(super) fn price_segments(&self, is_peer_link: bool, count: u32, bytes: usize) -> f64 {
-        let segment = if is_peer_link { self.peer_segment } else { self.client_segment };
-        segment * f64::from(count) + self.wire_kib * to_kib(bytes)
+    fn find_price(&self, unit: Unit) -> f64 {
+        match unit {
+            Unit::Read => self.times.read,
+            Unit::Write => self.times.write,
+            Unit::WrittenKib => self.times.written_kib,
+            Unit::Rpc => self.times.rpc,
+            Unit::ClientSegment => self.times.client_segment,
+            Unit::PeerSegment => self.times.peer_segment,
+            Unit::WireKib => self.times.wire_kib,
+            Unit::Wakeup => self.times.wakeup,
+            Unit::Sync => self.times.sync,
+            Unit::DiskRead | Unit::TableOperation => self.disk_times.get().disk_read,
+            Unit::TableKib => self.disk_times.get().table_kib,
+        }
     }
 
-    fn price_write(&self, bytes: usize) -> f64 {
-        self.write + self.written_kib * to_kib(bytes)
+    pub fn charge(&self, unit: Unit, count: f64) -> f64 {
+        self.counts[unit as usize].update(|total| total + count);
+        self.find_price(unit) * count
+    }
+
+    /// The work since the last call.
+    pub fn take_work(&self) -> BTreeMap<Unit, Work> {
+        let take = |unit| {
+            let count = self.counts[unit as usize].take();
+            (unit, Work { count, micros: count * self.find_price(unit) })
+        };
+        Unit::ALL.map(take).into()
+    }
+
+    pub fn charge_segments(&self, is_peer_link: bool, count: u32, bytes: usize) -> f64 {
+        let segment = if is_peer_link { Unit::PeerSegment } else { Unit::ClientSegment };
+        self.charge(segment, count.into()) + self.charge(Unit::WireKib, to_kib(bytes))
+    }
+
+    /// A write of so many bytes, or without them a read.
+    fn charge_request(&self, written_bytes: Option<usize>, count: f64) -> f64 {
+        let Some(bytes) = written_bytes else { return self.charge(Unit::Read, count) };
+        self.charge(Unit::Write, count) + self.charge(Unit::WrittenKib, count * to_kib(bytes))
     }
 
     /// Assumes that the client has sent each request to a replica of its key.
-    pub(super) fn price_client_input(&self, mut bytes: &[u8]) -> f64 {
+    pub fn charge_client_input(&self, mut bytes: &[u8]) -> f64 {
         let mut micros = 0.0;
         while let Ok(ParseOutcome::Frame { frame, consumed }) = RequestFrame::parse(bytes, u32::MAX)
         {
             bytes = &bytes[consumed..];
-            micros += match frame.header.op {
-                Op::Put => self.price_write(frame.body.len()),
-                _ => self.read,
-            };
+            micros +=
+                self.charge_request((frame.header.op == Op::Put).then_some(frame.body.len()), 1.0);
         }
         micros
     }
 
     /// Each message costs its receiver half an RPC. Also adds the messages to `traffic`.
-    pub(super) fn price_peer_input(&self, mut bytes: &[u8], traffic: &mut PeerTraffic) -> f64 {
+    pub fn charge_peer_input(&self, mut bytes: &[u8], traffic: &mut PeerTraffic) -> f64 {
         traffic.all += bytes.len() as u64;
         let mut micros = 0.0;
         while let Ok(ParseOutcome::Frame { frame, consumed }) = Frame::parse(bytes, u32::MAX) {
@@ -121,27 +191,30 @@ impl ServiceTimes {
                 continue;
             }
             for message in Batch::new(frame.body) {
-                micros += self.rpc / 2.0;
+                micros += self.charge(Unit::Rpc, 0.5);
                 traffic.add_message(message);
             }
         }
         micros
     }
 
-    /// Other messages between cores are part of the price of an RPC.
-    pub(super) fn price_core_message(&self, message: &CoreMessage) -> f64 {
+    /// Other messages between cores are part of the price of an RPC. A `count` of -1 takes a charge back.
+    pub fn charge_core_message(&self, message: &CoreMessage, count: f64) -> f64 {
         let (CoreMessage::ShardRequest(request) | CoreMessage::StoreHint(request)) = message else {
             let prices = message.list_records().into_iter().map(|record| match record.action {
-                RecordAction::Merge { object, .. } => self.price_write(object.len()),
-                RecordAction::Read { .. } => self.read,
+                RecordAction::Merge { object, .. } => {
+                    self.charge_request(Some(object.len()), count)
+                }
+                RecordAction::Read { .. } => self.charge_request(None, count),
             });
             return prices.sum();
         };
-        match &request.request {
-            Call::Apply { write, .. } => self.price_write(write.value.as_ref().map_or(0, Vec::len)),
-            Call::Merge { object, .. } => self.price_write(object.len()),
-            _ => self.read,
-        }
+        let written_bytes = match &request.request {
+            Call::Apply { write, .. } => Some(write.value.as_ref().map_or(0, Vec::len)),
+            Call::Merge { object, .. } => Some(object.len()),
+            _ => None,
+        };
+        self.charge_request(written_bytes, count)
     }
 }
 
@@ -177,6 +250,6 @@ fn is_comparison(kind: CallKind) -> bool {
     )
 }
 
-fn to_kib(bytes: usize) -> f64 {
+pub(super) fn to_kib(bytes: usize) -> f64 {
     bytes as f64 / 1024.0
 }

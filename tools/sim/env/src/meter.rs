@@ -8,6 +8,8 @@ use coronet_lsm::env::TaskClass;
 #[derive(Debug, Clone, Copy)]
 pub enum DiskWork {
     PointRead,
+    /// Of a compaction, a scrub or a repair.
+    BackgroundRead,
     /// Of a flush or compaction.
     TableWrite {
         bytes: usize,
@@ -18,9 +20,12 @@ pub enum DiskWork {
 pub type Meter = Rc<dyn Fn(DiskWork, Box<dyn FnOnce()>)>;
 
 impl DiskWork {
-    /// The reads of a compaction are part of the price of its writes.
     pub(crate) fn of_read(class: TaskClass) -> Option<DiskWork> {
-        (class == TaskClass::Foreground).then_some(DiskWork::PointRead)
+        Some(if class == TaskClass::Foreground {
+            DiskWork::PointRead
+        } else {
+            DiskWork::BackgroundRead
+        })
     }
 
     pub(crate) fn of_write(path: &Path, bytes: usize) -> Option<DiskWork> {

@@ -1,6 +1,6 @@
 //! The simulation agrees with queueing theory, and a cluster serves through the loss of a rack.
 
-use coronet_sim_cluster::service_times::DiskTimes;
+use coronet_sim_cluster::service_times::{DiskTimes, Unit};
 
 use super::*;
 
@@ -177,11 +177,27 @@ fn cold_reads_saturate_the_disk_or_the_core() {
 }
 
 #[test]
-fn core_pays_for_the_reads_of_requests_and_not_for_those_of_compactions() {
+fn core_pays_for_the_reads_of_requests_and_for_each_operation_of_compactions() {
     let times = DiskTimes { disk_read: 100.0, table_kib: 0.0 };
     let report = run_on_disk(0, Pace::Rate(4000.0), Storage { times, ..Storage::default() });
     assert!(report.disk_reads > 1.1 * report.window.rate, "{report:?}");
-    assert!((80.0..105.0).contains(&report.window.micros_per_request), "{report:?}");
+    let [reads, tables] = [Unit::DiskRead, Unit::TableOperation].map(|it| report.window.work[&it]);
+    assert!((80.0..105.0).contains(&reads.micros), "{report:?}");
+    assert!(reads.count + tables.count > report.disk_reads / report.window.rate, "{report:?}");
+    assert_near(report.window.micros_per_request, 100.0 * (reads.count + tables.count));
+}
+
+#[test]
+fn units_of_work_add_up_to_the_time_of_the_cores() {
+    let options = Options {
+        service_times: ServiceTimes::default(),
+        read_percent: 0,
+        control_cores: 0,
+        ..build_options(3, Pace::Depth(4))
+    };
+    let window = &run_windows(&options)[0];
+    assert_near(window.work.values().map(|work| work.micros).sum(), window.micros_per_request);
+    assert_near(window.work[&Unit::Write].count, 3.0);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The measurements of one window.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coronet_sim::DiskStats;
@@ -7,6 +8,7 @@ use serde::Serialize;
 
 use super::clients::Results;
 use coronet_sim_cluster::node_transport::Usage;
+use coronet_sim_cluster::service_times::{Unit, Work};
 use coronet_tools::bench::histogram::Percentiles;
 
 /// A request counts for the window in which it ends.
@@ -29,6 +31,8 @@ pub struct Window {
     pub put: Option<Percentiles>,
     /// CPU time of all nodes per request.
     pub micros_per_request: f64,
+    /// Its parts, per request.
+    pub work: BTreeMap<Unit, Work>,
     /// Utilization of the busiest data core, 0 to 1.
     pub data_core: f64,
     /// Utilization of the busiest control core with an executor of its own, 0 to 1.
@@ -59,7 +63,14 @@ impl Window {
         let data_micros = nodes.iter().flat_map(|node| node.data_cores.values()).copied();
         let control_micros = nodes.iter().flat_map(|node| node.control_cores.values()).copied();
         let all_micros: f64 = data_micros.clone().chain(control_micros.clone()).sum();
+        let mut work = BTreeMap::<Unit, Work>::new();
+        for (unit, of_node) in nodes.iter().flat_map(|node| &node.work) {
+            let sum = work.entry(*unit).or_default();
+            sum.count += of_node.count / requests.max(1) as f64;
+            sum.micros += of_node.micros / requests.max(1) as f64;
+        }
         Window {
+            work,
             name: name.to_owned(),
             seconds,
             requests,

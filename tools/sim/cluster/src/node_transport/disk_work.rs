@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use coronet_sim::DiskWork;
 
-use crate::service_times::DiskTimes;
+use crate::service_times::{Bill, Unit, to_kib};
 
 /// Background work yields this often, in microseconds.
 const SLICE: f64 = 50.0;
@@ -21,11 +21,12 @@ pub(super) struct UnpaidWork {
     background: VecDeque<(f64, Operation)>,
 }
 
-impl DiskTimes {
-    pub(super) fn price(self, work: DiskWork) -> f64 {
-        match work {
-            DiskWork::PointRead => self.disk_read,
-            DiskWork::TableWrite { bytes } => self.table_kib * bytes as f64 / 1024.0,
+pub(super) fn charge_disk_work(bill: &Bill, work: DiskWork) -> f64 {
+    match work {
+        DiskWork::PointRead => bill.charge(Unit::DiskRead, 1.0),
+        DiskWork::BackgroundRead => bill.charge(Unit::TableOperation, 1.0),
+        DiskWork::TableWrite { bytes } => {
+            bill.charge(Unit::TableOperation, 1.0) + bill.charge(Unit::TableKib, to_kib(bytes))
         }
     }
 }
@@ -34,7 +35,9 @@ impl UnpaidWork {
     pub fn push(&mut self, work: DiskWork, micros: f64, operation: Operation) {
         match work {
             DiskWork::PointRead => self.reads.push((micros, operation)),
-            DiskWork::TableWrite { .. } => self.background.push_back((micros, operation)),
+            DiskWork::BackgroundRead | DiskWork::TableWrite { .. } => {
+                self.background.push_back((micros, operation))
+            }
         }
     }
 

@@ -14,8 +14,8 @@ use coronet_server::node::{ConnId, CoreId, CoreMessage, OutputState};
 use coronet_sim::Meter;
 
 use super::NodeTransport;
-use super::disk_work::UnpaidWork;
-use crate::service_times::{DiskTimes, PeerTraffic, ServiceTimes};
+use super::disk_work::{UnpaidWork, charge_disk_work};
+use crate::service_times::{Bill, DiskTimes, PeerTraffic, ServiceTimes, Unit, Work};
 
 /// Connections with output in most turns; `perf/counts` would count the growth of their list.
 const EXPECTED_OUTPUTS: usize = 8;
@@ -38,6 +38,7 @@ pub struct Usage {
     /// The same for the control cores with executors of their own.
     pub control_cores: BTreeMap<CoreId, f64>,
     pub traffic: PeerTraffic,
+    pub work: BTreeMap<Unit, Work>,
 }
 
 #[derive(Default)]
@@ -60,8 +61,7 @@ struct Output {
 }
 
 pub(super) struct TimedCores {
-    times: ServiceTimes,
-    disk_times: Cell<DiskTimes>,
+    bill: Bill,
     unpaid: RefCell<BTreeMap<CoreId, UnpaidWork>>,
     /// The input for the next turn of each core that is in a turn; the other cores are idle.
     inboxes: RefCell<BTreeMap<CoreId, Inbox>>,
@@ -78,8 +78,7 @@ pub(super) struct TimedCores {
 impl TimedCores {
     pub(super) fn new(times: ServiceTimes, earlier_syncs: u64) -> Self {
         TimedCores {
-            times,
-            disk_times: Cell::default(),
+            bill: Bill::new(times),
             unpaid: RefCell::default(),
             inboxes: RefCell::default(),
             running: Cell::default(),
@@ -96,7 +95,8 @@ impl TimedCores {
             return;
         }
         self.inboxes.borrow_mut().insert(core, Inbox::default());
-        self.spend(node, core, self.times.wakeup, move |cores, node| cores.start_turn(node, core));
+        let micros = self.bill.charge(Unit::Wakeup, 1.0);
+        self.spend(node, core, micros, move |cores, node| cores.start_turn(node, core));
     }
 
     pub(super) fn post_bytes(
@@ -120,7 +120,7 @@ impl TimedCores {
         message: CoreMessage,
     ) {
         if let Some((_, micros)) = self.running.get().filter(|(running, _)| *running == core) {
-            self.running.set(Some((core, micros + self.times.price_core_message(&message))));
+            self.running.set(Some((core, micros + self.bill.charge_core_message(&message, 1.0))));
             return self.own_messages.borrow_mut().push_back(message);
         }
         self.wake(node, core);
@@ -149,7 +149,7 @@ impl TimedCores {
 
     fn start_turn(&self, node: &Rc<NodeTransport>, core: CoreId) {
         let inbox = self.inboxes.borrow_mut().insert(core, Inbox::default()).unwrap_or_default();
-        let micros = self.price_inbox(node, &inbox) + self.price_new_syncs(node, core);
+        let micros = self.charge_inbox(node, &inbox) + self.charge_new_syncs(node, core);
         let disk_work = self.unpaid.borrow_mut().get_mut(&core).map(|it| it.take_turn(micros));
         let (disk_micros, operations) = disk_work.unwrap_or_default();
         self.spend(node, core, micros + disk_micros, move |cores, node| {
@@ -163,7 +163,7 @@ impl TimedCores {
             cores.run_node_turn(node, core, [of_peers, of_clients], inbox.messages, &mut outputs);
             let mut own_micros = cores.running.take().map_or(0.0, |(_, micros)| micros);
             for message in cores.own_messages.borrow_mut().drain(..) {
-                own_micros -= cores.times.price_core_message(&message);
+                own_micros += cores.bill.charge_core_message(&message, -1.0);
                 cores.post_message(node, core, message);
             }
             for output in &mut outputs {
@@ -221,27 +221,27 @@ impl TimedCores {
         }
     }
 
-    fn price_inbox(&self, node: &NodeTransport, inbox: &Inbox) -> f64 {
-        let times = &self.times;
-        let mut micros = inbox.messages.iter().map(|m| times.price_core_message(m)).sum();
+    fn charge_inbox(&self, node: &NodeTransport, inbox: &Inbox) -> f64 {
+        let bill = &self.bill;
+        let mut micros = inbox.messages.iter().map(|m| bill.charge_core_message(m, 1.0)).sum();
         for (conn, Input { bytes, segments }) in &inbox.inputs {
             let is_peer_link = node.is_peer_link(*conn);
-            micros += times.price_segments(is_peer_link, *segments, bytes.len());
+            micros += bill.charge_segments(is_peer_link, *segments, bytes.len());
             micros += match is_peer_link {
-                true => times.price_peer_input(bytes, &mut self.usage.borrow_mut().traffic),
-                false => times.price_client_input(bytes),
+                true => bill.charge_peer_input(bytes, &mut self.usage.borrow_mut().traffic),
+                false => bill.charge_client_input(bytes),
             };
         }
         micros
     }
 
     /// The disk does not know which data core has synced, so the next one to run pays.
-    fn price_new_syncs(&self, node: &NodeTransport, core: CoreId) -> f64 {
+    fn charge_new_syncs(&self, node: &NodeTransport, core: CoreId) -> f64 {
         if core.0 >= node.data_cores {
             return 0.0;
         }
         let syncs = node.env.disk().stats().syncs;
-        (syncs - self.paid_syncs.replace(syncs)) as f64 * self.times.sync
+        self.bill.charge(Unit::Sync, (syncs - self.paid_syncs.replace(syncs)) as f64)
     }
 
     fn send_outputs(
@@ -254,7 +254,7 @@ impl TimedCores {
         let sends = outputs.iter().filter(|output| !output.bytes.is_empty());
         let micros: f64 = sends
             .map(|output| {
-                self.times.price_segments(node.is_peer_link(output.conn), 1, output.bytes.len())
+                self.bill.charge_segments(node.is_peer_link(output.conn), 1, output.bytes.len())
             })
             .sum();
         self.spend(node, core, micros + own_micros, move |cores, node| {
@@ -285,7 +285,7 @@ impl Inbox {
 impl NodeTransport {
     /// Has no effect without a [`CpuModel`].
     pub fn set_disk_times(&self, times: DiskTimes) {
-        self.timed_cores.iter().for_each(|cores| cores.disk_times.set(times));
+        self.timed_cores.iter().for_each(|cores| cores.bill.disk_times.set(times));
     }
 
     /// `None` if work takes no time.
@@ -295,7 +295,7 @@ impl NodeTransport {
         Some(Rc::new(move |work, operation| {
             let Some(node) = node.upgrade() else { return };
             let Some(cores) = &node.timed_cores else { return };
-            let micros = cores.disk_times.get().price(work);
+            let micros = charge_disk_work(&cores.bill, work);
             if micros == 0.0 {
                 return operation();
             }
@@ -306,6 +306,8 @@ impl NodeTransport {
 
     /// Empty without a [`CpuModel`].
     pub fn take_usage(&self) -> Usage {
-        self.timed_cores.as_ref().map(|cores| cores.usage.take()).unwrap_or_default()
+        let take =
+            |cores: &TimedCores| Usage { work: cores.bill.take_work(), ..cores.usage.take() };
+        self.timed_cores.as_ref().map(take).unwrap_or_default()
     }
 }
