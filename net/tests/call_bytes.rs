@@ -256,7 +256,10 @@ fn messages_of_repair_have_fixed_bytes() {
 #[test]
 fn messages_of_rounds_have_fixed_bytes() {
     use CallKind::{Forward, Prepare, Store};
-    pin_call("prepare", Prepare, Call::Step(Step::Prepare { ballot: 7, key: "other".into() }));
+    for (name, wants_head) in [("prepare", false), ("prepare.head", true)] {
+        let prepare = Step::Prepare { ballot: 7, key: "other".into(), wants_head };
+        pin_call(name, Prepare, Call::Step(prepare));
+    }
     let accept = Step::Store { register: build_proposal(), object: None };
     pin_call("store.accept", Store, Call::Step(accept));
     let register = build_register(Content::Committed);
@@ -280,6 +283,8 @@ fn messages_of_rounds_have_fixed_bytes() {
 
     pin_reply("promise", Prepare, Reply::Promise(build_promise(false)));
     pin_reply("promise.unsteady", Prepare, Reply::Promise(build_promise(true)));
+    let head = Promise { is_head: true, ..build_promise(true) };
+    pin_reply("promise.head", Prepare, Reply::Promise(head));
     [Prepare, Store].into_iter().for_each(|kind| pin_reply("outbid", kind, Reply::Outbid(7)));
     let acks = AckSummary { acknowledgments: 3, racks: 2, ..AckSummary::default() };
     for (name, verdict) in list_verdicts() {

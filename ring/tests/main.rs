@@ -9,4 +9,5 @@ mod gossip;
 mod placement;
 mod records;
 mod rng;
+mod round_heads;
 mod topology_log;

@@ -29,6 +29,18 @@ impl<E: Env> Keyspace<E> {
         read_head(&hit).map(<[u8]>::to_vec)
     }
 
+    /// The head of the newest value, if that is a blob of an SSTable. Reads no blob.
+    pub async fn find_head(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        let tree = &*self.tree;
+        tree.check_readable()?;
+        if !self.can_have_heads() || tree.is_in_memtable(key) {
+            return Ok(None);
+        }
+        let found = tree.find_flushed(key).await?;
+        let visible = found.filter(|(_, hit)| hit.visible(tree.engine.now()).is_some());
+        Ok(visible.and_then(|(_, hit)| read_head(&hit).map(<[u8]>::to_vec)))
+    }
+
     /// Like [`Keyspace::get_latest`], but returns the head of a blob in place of its value if that
     /// needs I/O and `is_enough` accepts the head. The flag says so.
     pub async fn get_latest_or_head(

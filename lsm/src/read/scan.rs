@@ -34,6 +34,8 @@ pub struct ScanOptions {
     /// Returns only the keys of these leaves ([`crate::leaf_of_key`]), and reads only the blocks
     /// and blobs that hold them.
     pub leaves: Option<LeafMask>,
+    /// Returns the head of a blob in place of its value, if it has one. See [`Scan::omitted_bytes`].
+    pub prefer_heads: bool,
 }
 
 impl ScanOptions {
@@ -62,6 +64,9 @@ pub struct Scan<E: Env> {
     cursor: VisibleCursor<E>,
     /// The value of the current entry, if it is a blob and was read.
     blob: Option<Vec<u8>>,
+    prefer_heads: bool,
+    /// Valid while there is a `blob`.
+    omitted_bytes: usize,
     cache: Rc<BlockCache>,
     range: ScanRange,
     direction: Direction,
@@ -89,6 +94,8 @@ impl<E: Env> Scan<E> {
         let mut scan = Scan {
             cursor: cursor.with_end(range.end.clone()),
             blob: None,
+            prefer_heads: false,
+            omitted_bytes: 0,
             cache: reader.cache.clone(),
             range,
             direction: Direction::Forward,
@@ -114,6 +121,11 @@ impl<E: Env> Scan<E> {
     /// The current key and value; `None` at the end.
     pub fn entry(&self) -> Option<(&[u8], &[u8])> {
         if self.remaining > 0 { self.entry_in_range() } else { None }
+    }
+
+    /// By how much the current value is shorter than the stored one; 0 unless it is a head.
+    pub fn omitted_bytes(&self) -> usize {
+        self.blob.as_ref().map_or(0, |_| self.omitted_bytes)
     }
 
     /// Size of the entries that were read so far, but belong to none of [`ScanOptions::leaves`].
@@ -159,9 +171,15 @@ impl<E: Env> Scan<E> {
             && let Some(entry) = self.cursor.entry()
             && let Some(blob) = table.find_blob(&entry)?
         {
+            if let Some(head) = blob.handle.head.filter(|_| self.prefer_heads) {
+                self.omitted_bytes = blob.handle.value_bytes.saturating_sub(head.len());
+                self.blob = Some(head.to_vec());
+                return Ok(());
+            }
             let value = blob.read(Caching::Peek(&self.cache)).await;
             let value =
                 value.inspect_err(|error| self.scrubber.report_damage_in(table.path(), error))?;
+            self.omitted_bytes = 0;
             self.blob = Some(value);
         }
         Ok(())
@@ -271,6 +289,8 @@ impl<E: Env> KeyspaceTree<E> {
         let mut scan = Scan {
             cursor,
             blob: None,
+            prefer_heads: options.prefer_heads,
+            omitted_bytes: 0,
             cache: self.cache.clone(),
             range: options.range,
             direction: options.direction,

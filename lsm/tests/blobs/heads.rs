@@ -5,7 +5,7 @@ use crate::engine_support::{
     compute_expiry, delete_key, make_key, make_value, open_engine, put_entry,
 };
 use coronet_lsm::env::Env;
-use coronet_lsm::{KeyspaceId, Options};
+use coronet_lsm::{KeyspaceId, Options, ScanOptions};
 use std::time::Duration;
 
 fn cut_head(value: &[u8]) -> Option<Vec<u8>> {
@@ -33,7 +33,16 @@ fn head_outlasts_compactions_and_a_restart_and_costs_one_block() {
             tree.get_latest_or_head(key, &|_| true).await.unwrap(),
             (cut_head(&value), true)
         );
+        tree.store_heads(cut_head);
+        assert_eq!(tree.find_head(key).await.unwrap(), cut_head(&value));
         assert!(engine.stats().block_read_bytes <= 8 << 10);
+        let heads = ScanOptions { prefer_heads: true, ..ScanOptions::default() };
+        let mut scan = tree.scan(heads).await.unwrap();
+        while let Some((key, value)) = scan.entry() {
+            let bytes = if key == b"old" { VALUE_BYTES } else { 10 };
+            assert_eq!((value.len(), scan.omitted_bytes()), (bytes, VALUE_BYTES - bytes));
+            scan.advance().await.unwrap();
+        }
         assert_eq!(tree.find_head_cached(key), cut_head(&value));
         assert_eq!(tree.get_latest_or_head(key, &|_| false).await.unwrap(), (Some(value), false));
         let old = tree.get_latest_or_head(b"old", &|_| true).await.unwrap();

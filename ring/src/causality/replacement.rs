@@ -4,19 +4,23 @@
 //! value. Applying a write to it gives the same bytes as with the whole object, if the write leaves
 //! nothing of the value. A [`Replacement`] knows whether that is so.
 //!
-//! Invariant: no object is stored or sent that has the sibling of a head.
+//! Invariant: no object that has the sibling of a head is stored, or sent as if it were whole.
 
 use coronet_probe::{Bug, seeded};
 
 use super::context::CausalContext;
+use super::data_types::conversion::Origin;
 use super::merge::is_replaced_by;
 use super::object::{ObjectRef, Token};
 use super::update::{Change, WriteKind, find_earlier_attempt};
 
-/// The head of a stored object with one plain value.
+/// The head of a stored object with one plain value. A number has none, because its deletion must
+/// also end a counter that it has become elsewhere.
 pub fn cut_head(stored: &[u8]) -> Option<Vec<u8>> {
     let object = ObjectRef::decode(stored).ok()?;
-    object.find_only_sibling().filter(|only| !only.typed && !only.tombstone)?;
+    object
+        .find_only_sibling()
+        .filter(|only| !only.typed && !only.tombstone && Origin::of(only).is_none())?;
     object.without_value()
 }
 
@@ -100,7 +104,7 @@ mod tests {
                     differences += usize::from(!is_same);
                 }
             } else {
-                let (token, value) = ([(step / 2 + draw(3, 3)) as u8; 16], step.to_string());
+                let (token, value) = ([(step / 2 + draw(3, 3)) as u8; 16], format!("v{step}"));
                 let seen = contexts.len().saturating_sub(1 + draw(4, 2) as usize);
                 let change = Change {
                     value: (draw(5, 8) > 0).then_some(value.as_bytes()),
@@ -134,6 +138,15 @@ mod tests {
             }
         }
         (used, differences)
+    }
+
+    #[test]
+    fn number_has_no_head() {
+        for (value, has_head) in [(&b"42"[..], false), (b"42 apples", true)] {
+            let (change, mut object) = (Change { value: Some(value), ..Change::default() }, vec![]);
+            apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
+            assert_eq!(cut_head(&object).is_some(), has_head);
+        }
     }
 
     #[test]

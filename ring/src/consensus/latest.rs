@@ -122,6 +122,7 @@ mod tests {
 
     use super::*;
     use crate::causality::repetition::Repetition;
+    use crate::causality::replacement::cut_head;
     use crate::causality::token_clock::TokenClock;
     use crate::consensus::Condition;
     use crate::consensus::sequence::decide_in_turn;
@@ -177,6 +178,16 @@ mod tests {
         }
     }
 
+    fn build_stamp(last_counter: u64) -> Stamp<'static> {
+        Stamp {
+            last_dot: Dot::new(Actor(1), last_counter),
+            clock: TokenClock::new(NOW_MILLIS * 1000, Default::default(), false),
+            stable_point: Hlc(0),
+            must_reserve: false,
+            runner: None,
+        }
+    }
+
     /// Returns the results, the last object and the refusals of rounds with `size` operations each.
     fn run_rounds(
         operations: &[Operation],
@@ -184,13 +195,7 @@ mod tests {
     ) -> impl PartialEq + std::fmt::Debug + use<> {
         let (mut results, mut object, mut refusals) = (Vec::new(), None::<Vec<u8>>, Vec::new());
         for round in operations.chunks(size) {
-            let stamp = Stamp {
-                last_dot: Dot::new(Actor(1), results.len() as u64),
-                clock: TokenClock::new(NOW_MILLIS * 1000, Default::default(), false),
-                stable_point: Hlc(0),
-                must_reserve: false,
-                runner: None,
-            };
+            let stamp = build_stamp(results.len() as u64);
             let round = round.iter().map(|operation| (operation, false));
             let all = decide_in_turn(round, object.as_deref(), stamp, &mut refusals).unwrap();
             results.extend(all.results);
@@ -200,6 +205,27 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn round_that_replaces_all_of_a_head_ends_as_with_its_object(
+            earlier in prop::collection::vec(any_write(), 1..4),
+            writes in prop::collection::vec(any_write(), 1..4),
+        ) {
+            let decide = |writes: &[Write], current: Option<&[u8]>, counter| {
+                let to_operation = |it: &Write| Operation { write: Some(it.clone()), ..Operation::default() };
+                let operations = Vec::from_iter(writes.iter().map(to_operation));
+                let round = operations.iter().map(|operation| (operation, false));
+                decide_in_turn(round, current, build_stamp(counter), &mut Vec::new()).unwrap()
+            };
+            let mut writes = writes;
+            writes.retain(|it| ConditionalWrite::decode(&it.body).unwrap().ignores_values());
+            let object = decide(&earlier, None, 0).object.unwrap_or_default();
+            let Some(head) = cut_head(&object) else { return Ok(()) };
+            let [short, whole] = [head, object].map(|it| decide(&writes, Some(&it), 10));
+            if short.has_replaced_all(Dot::new(Actor(1), 11)) {
+                prop_assert_eq!((short.results, short.object), (whole.results, whole.object));
+            }
+        }
+
         #[test]
         fn shared_round_ends_like_a_round_for_each_operation(
             writes in prop::collection::vec(prop::option::weighted(0.9, any_write()), 2..16),

@@ -17,6 +17,9 @@
 //! The operations that wait for a key share one round (`task`). It decides them in turn (`sequence`),
 //! each with its own dot, token and verdict, and stores the last object.
 //!
+//! Writes that look at no value ask for the *heads* of the copies. If anything of a head would stay in
+//! the new object or reach a client, the round ends after its first step, and the next one reads values.
+//!
 //! Among three replicas, only the proposer's own accepts a write without a condition. The commit of
 //! another one is then its accept, too, and the own replica commits after it.
 //!

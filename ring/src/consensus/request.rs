@@ -87,6 +87,13 @@ impl<'a> ConditionalWrite<'a> {
             && !self.needs_string
     }
 
+    /// Whether the write depends on no byte of a plain value.
+    pub(super) fn ignores_values(&self) -> bool {
+        matches!(self.condition, Condition::Always | Condition::Present)
+            && matches!(self.action, Action::Put(_) | Action::Delete)
+            && !self.returns_previous
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let (condition, operand): (u8, &[u8]) = match self.condition {
             Condition::Always => (0, &[]),

@@ -213,14 +213,16 @@ impl Round {
         world: &mut World<'_>,
         effects: &mut Vec<Effect>,
     ) -> Self {
+        let wants_head = key.is_none() && task.can_use_heads();
         let key = key.unwrap_or_else(|| task.key.clone());
         let register =
             Register { ballot: world.ballots.take_next(task), key, ..Register::default() };
         let mut votes = Votes::new(world.replicas);
-        let prepare = Step::Prepare { ballot: register.ballot, key: register.key.clone() };
+        let prepare =
+            Step::Prepare { ballot: register.ballot, key: register.key.clone(), wants_head };
         let prepare = Call::Step(prepare);
         let is_first = !std::mem::replace(&mut task.has_prepared, true);
-        let stage = if is_first && task.is_unconditional() && world.replicas.moving.is_empty() {
+        let stage = if is_first && task.can_prepare_narrowly() && world.replicas.moving.is_empty() {
             votes.ask_first(&prepare, effects);
             let time = (PROMISES_PER_NARROW_PREPARE * world.ballots.promise_time)
                 .clamp(MIN_NARROW_PREPARE_TIME, MAX_NARROW_PREPARE_TIME);
@@ -457,7 +459,14 @@ impl Round {
         let mut changed = None;
         self.result = Progress::Next(None);
         if is_own {
+            let earlier = task.proposed.len();
             let decision = task.decide(current.as_deref(), stamp, &mut self.register)?;
+            let first_dot = Dot::new(world.ballots.actor, self.register.ballot);
+            if survey.has_head() && !decision.has_replaced_all(first_dot) {
+                task.proposed.truncate(earlier);
+                task.needs_values = true;
+                return Ok(Progress::Next(None));
+            }
             changed = decision.object;
             self.result = match decision.is_reservation {
                 true => Progress::Reserved,

@@ -1,5 +1,7 @@
 //! Decides the operations of a round in turn, each on the object that the previous one has left.
 
+use coronet_probe::{Bug, seeded};
+
 use super::action::Stamp;
 use super::decision::Decision;
 use super::latest::{Latest, find_omissible};
@@ -8,7 +10,7 @@ use super::script::Interpreter;
 use crate::causality::token_clock::TokenClock;
 use crate::rpc::operation::{LoneRound, Operation, Results, Verdict};
 use crate::rpc::register::{Refusal, Register};
-use crate::{Dot, Hlc, ObjectError};
+use crate::{Dot, Hlc, ObjectError, ObjectRef};
 
 /// Bounds the time for which a round occupies its core, and the size of its verdicts. Each
 /// operation counts with its own bytes and those of the object that it finds.
@@ -29,6 +31,18 @@ pub struct Decisions {
     /// The object is the current one with a reservation for the first operation, and all need
     /// another round.
     pub(super) is_reservation: bool,
+}
+
+impl Decisions {
+    /// Whether nothing of the found object's values is left in the new one or in a verdict. Then its
+    /// head gives the same decisions. `first_dot` is that of the round's first write.
+    pub(super) fn has_replaced_all(&self, first_dot: Dot) -> bool {
+        let is_new = |dot: Dot| dot.actor == first_dot.actor && dot.counter >= first_dot.counter;
+        let object = self.object.as_deref().and_then(|object| ObjectRef::skim(object).ok());
+        let is_replaced = object.is_some_and(|it| it.siblings().all(|sibling| is_new(sibling.dot)));
+        (is_replaced || seeded(Bug::HeadOutlastsRound))
+            && self.results.iter().flatten().all(|verdict| verdict.found.is_none())
+    }
 }
 
 impl Operation {

@@ -47,6 +47,10 @@ impl<'a> Survey<'a> {
         self.votes.iter().all(Vote::is_granted) || seeded(Bug::ReadIgnoresProposal)
     }
 
+    pub(super) fn has_head(&self) -> bool {
+        self.promises().any(|promise| promise.is_head)
+    }
+
     pub(super) fn is_on_majority(&self, object: Option<&[u8]>) -> bool {
         self.votes
             .has_majority(|vote| vote.promise().is_some_and(|it| it.copy.as_deref() == object))

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
+use super::request::{Action, Condition, ConditionalWrite};
 use super::sequence::{Decisions, MAX_ROUND_BYTES, decide_in_turn};
 use crate::quorum::AckSummary;
-use crate::rpc::operation::{Operation, Results, Terms, Verdict};
+use crate::rpc::operation::{Operation, Results, Terms, Verdict, Write};
 use crate::rpc::register::{Ballot, Register};
 use crate::rpc::{CoordinationError, ReplicaError};
 use crate::{Actor, ObjectError, ObjectRef};
@@ -44,6 +45,8 @@ pub(super) struct Task {
     /// A majority has committed the reservation for an extension.
     pub has_reserved: bool,
     pub has_prepared: bool,
+    /// Heads were not enough for a round.
+    pub needs_values: bool,
     /// A round has failed at a full disk, perhaps only for the sake of another write.
     pub has_met_full_disk: bool,
 }
@@ -59,6 +62,7 @@ impl Task {
             is_settling: false,
             has_reserved: false,
             has_prepared: false,
+            needs_values: false,
             has_met_full_disk: false,
         }
     }
@@ -106,7 +110,32 @@ impl Task {
         self.list_operations().map(|operation| operation.count_dots()).sum()
     }
 
+    fn has_only_writes(&self, test: impl Fn(&Write, ConditionalWrite<'_>) -> bool) -> bool {
+        self.list_operations().all(|operation| {
+            let Some(write) = &operation.write else { return false };
+            ConditionalWrite::decode(&write.body).is_some_and(|request| test(write, request))
+        })
+    }
+
+    /// Whether the next round is likely to do without the values that it finds.
+    pub(super) fn can_use_heads(&self) -> bool {
+        !self.needs_values
+            && !self.is_settling
+            && self.proposed.is_empty()
+            && self.has_only_writes(|write, it| it.ignores_values() && !write.terms.is_restore)
+    }
+
     /// Such writes store their ballot anyway, so the promises of all would not save them a step.
+    pub(super) fn can_prepare_narrowly(&self) -> bool {
+        self.is_unconditional()
+            || self.has_only_writes(|write, request| {
+                request.condition == Condition::Always
+                    && matches!(request.action, Action::Put(_) | Action::Mutate(_))
+                    && !write.terms.needs_spread()
+            })
+    }
+
+    /// Whether all are plain writes of a linearizable keyspace.
     pub(super) fn is_unconditional(&self) -> bool {
         self.list_operations().all(|operation| {
             operation.terms().is_linearizable

@@ -115,6 +115,30 @@ fn outbid_round_does_not_wait_for_a_silent_replica() {
     });
 }
 
+#[test]
+fn prepare_asks_for_no_more_replicas_and_bytes_than_its_write_needs() {
+    for (condition, action, min_acks, expected) in [
+        (Condition::Always, Action::Put(b"v"), 0, vec![true; 2]),
+        (Condition::Always, Action::Put(b"v"), 3, vec![true; 3]),
+        (Condition::Always, Action::Mutate(b"m"), 0, vec![false; 2]),
+        (Condition::Present, Action::Delete, 0, vec![true; 3]),
+        (Condition::Absent, Action::Put(b"v"), 0, vec![false; 3]),
+    ] {
+        let body = ConditionalWrite::new(condition, action).encode();
+        let terms = Terms { min_acks, ..Terms::default() };
+        let write = Some(Write { body, terms, ..Write::default() });
+        let operation = Operation { write, ..Operation::default() };
+        let mut proposer = Proposer::new(b"k".to_vec(), operation, true, 1 << 40);
+        let mut effects = Vec::new();
+        with_proposer(|_, world| proposer.take_turn(world, &mut effects));
+        let wants_head = |effect: &Effect| {
+            let Effect::Send { request, .. } = effect else { panic!("{effect:?}") };
+            matches!(to_step(request), Step::Prepare { wants_head: true, .. })
+        };
+        assert_eq!(Vec::from_iter(effects.iter().map(wants_head)), expected, "{action:?}");
+    }
+}
+
 /// A write after its first tick.
 fn start_write(world: &mut World<'_>, key: u8, effects: &mut Vec<Effect>) -> Proposer {
     let body = ConditionalWrite::new(Condition::Absent, Action::Put(b"new")).encode();

@@ -4,11 +4,16 @@ use super::register::{Ballot, Register};
 use crate::Hlc;
 use crate::bytes::{Reader, read_object, read_string, write_object, write_string, write_u64};
 
+/// The bits of a promise's last byte, which is left out if it is 0.
+const FLAG_TIME_UNSTEADY: u8 = 1;
+const FLAG_HEAD: u8 = 2;
+
 /// A request of a proposer. Its key may be another one of the leaf than that of the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// The replica responds with a [`Promise`].
-    Prepare { ballot: Ballot, key: Vec<u8> },
+    /// The replica responds with a [`Promise`]. `wants_head` is a last byte 1, or none; release
+    /// 0.2.0 ignores it.
+    Prepare { ballot: Ballot, key: Vec<u8>, wants_head: bool },
     /// Accept or commit: the replica merges the object, if any, and then stores the register.
     Store { register: Register, object: Option<Vec<u8>> },
 }
@@ -39,7 +44,7 @@ impl Step {
     /// At least the length of the encoding.
     pub fn estimate_bytes(&self) -> usize {
         match self {
-            Step::Prepare { key, .. } => 12 + key.len(),
+            Step::Prepare { key, .. } => 13 + key.len(),
             Step::Store { register, object } => {
                 register.estimate_bytes() + object.as_ref().map_or(0, Vec::len)
             }
@@ -48,9 +53,10 @@ impl Step {
 
     pub fn write(&self, into: &mut Vec<u8>) {
         match self {
-            Step::Prepare { ballot, key } => {
+            Step::Prepare { ballot, key, wants_head } => {
                 write_u64(*ballot, into);
                 write_string(key, into);
+                into.extend(wants_head.then_some(1));
             }
             Step::Store { register, object } => {
                 register.write(into);
@@ -60,7 +66,8 @@ impl Step {
     }
 
     pub fn read_prepare(reader: &mut Reader<'_>) -> Option<Self> {
-        Some(Step::Prepare { ballot: reader.u64()?, key: read_string(reader)?.to_vec() })
+        let (ballot, key) = (reader.u64()?, read_string(reader)?.to_vec());
+        Some(Step::Prepare { ballot, key, wants_head: reader.u8() == Some(1) })
     }
 
     pub fn read_store(reader: &mut Reader<'_>) -> Option<Self> {
@@ -77,8 +84,10 @@ pub struct Promise {
     pub highest: Ballot,
     pub wall_micros: u64,
     pub stable_point: Hlc,
-    /// See [`TokenClock`](crate::causality::token_clock::TokenClock). A last byte 1, or none.
+    /// See [`TokenClock`](crate::causality::token_clock::TokenClock).
     pub is_time_unsteady: bool,
+    /// The copy is a [head](crate::causality::replacement), as the prepare has allowed.
+    pub is_head: bool,
 }
 
 impl Promise {
@@ -93,18 +102,24 @@ impl Promise {
         for number in [self.highest, self.wall_micros, self.stable_point.0] {
             write_u64(number, into);
         }
-        into.extend(self.is_time_unsteady.then_some(1));
+        let flags = (u8::from(self.is_time_unsteady) * FLAG_TIME_UNSTEADY)
+            | (u8::from(self.is_head) * FLAG_HEAD);
+        into.extend((flags != 0).then_some(flags));
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let reader = &mut Reader::new(bytes);
+        let (register, copy) = (Register::read(reader)?, read_object(reader)?);
+        let [highest, wall_micros, stable_point] = [reader.u64()?, reader.u64()?, reader.u64()?];
+        let flags = reader.u8().unwrap_or(0);
         Some(Promise {
-            register: Register::read(reader)?,
-            copy: read_object(reader)?,
-            highest: reader.u64()?,
-            wall_micros: reader.u64()?,
-            stable_point: Hlc(reader.u64()?),
-            is_time_unsteady: reader.u8() == Some(1),
+            register,
+            copy,
+            highest,
+            wall_micros,
+            stable_point: Hlc(stable_point),
+            is_time_unsteady: flags & FLAG_TIME_UNSTEADY != 0,
+            is_head: flags & FLAG_HEAD != 0,
         })
     }
 }

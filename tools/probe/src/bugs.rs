@@ -375,6 +375,8 @@ crate::named_enum! {
         StoppedScriptWrites = "stopped-script-writes",
         /// A second leader runs a script that the first one has applied.
         ScriptRunsTwice = "script-runs-twice",
+        /// A round uses the head of an object although its value stays as a sibling.
+        HeadOutlastsRound = "head-outlasts-round",
         /// A new value takes the memory of one whose successor is not committed yet.
         VisibleValueReused = "visible-value-reused",
         /// The fast path counts a replica toward W although it ignores its report.

@@ -114,7 +114,7 @@ impl Node {
             .filter(|(key, _)| key.starts_with(prefix) && Some(*key) > after.as_ref());
         let entries = rest.by_ref().take(limit as usize).map(|(key, object)| KeySummary {
             key: key.clone(),
-            object: summarize(&ObjectRef::decode(object).unwrap()).unwrap(),
+            object: summarize(&ObjectRef::decode(object).unwrap(), 0).unwrap(),
         });
         let entries = entries.collect();
         Reply::Keys(Chunk {

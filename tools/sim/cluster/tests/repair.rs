@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{GetReply, KeyspaceAction, KeyspaceRequest, PutBody, Request, Settings};
+use coronet_net::codec::{
+    GetReply, KeyspaceAction, KeyspaceRequest, ListBody, ListPage, PutBody, Request, Settings,
+};
 use coronet_net::{Quorum, RequestHeader, Status};
 use coronet_probe::{Bug, Mark, Watch};
 use coronet_ring::leaves::{LeafSet, leaf_of};
@@ -346,6 +348,40 @@ fn list_values(script: &Script, host: usize, key: &[u8]) -> Vec<(Option<u8>, usi
         .values()
         .map(|it| (it.value.first().copied(), it.value.len()));
     values.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+#[test]
+fn rounds_and_listings_read_no_blob_and_keep_concurrent_values() {
+    const LARGE: usize = 60_000;
+    let mut script = Script::start_without_stale_nodes();
+    script.alter_default_keyspace(&[("linearizable", "yes")]);
+    script.world.run_for(START_TIME);
+    let keys = build_keys("blob", 40);
+    let put = |script: &Script, n: usize, context: &[u8], value: &[u8]| {
+        script.write(n % 3, &Request::Put(PutBody { key: &keys[n], context, value }), None)
+    };
+    let stale: Vec<_> = (0..40).map(|n| put(&script, n, &[], b"first")).collect();
+    let seen: Vec<_> = (0..40).map(|n| put(&script, n, &stale[n], &[1; LARGE])).collect();
+    script.world.run_for(START_TIME);
+    script.while_stopped(&[0, 1, 2], |_| ());
+    script.settle();
+    let before = sum_counters(&script, "engine.block_read_bytes");
+    let list = Request::List(ListBody { page_limit: 100, credit: 1, prefix: b"", cursor: b"" });
+    let page = script.call(0, &list, &RequestHeader::new(list.op(), 0)).body;
+    let sizes = Vec::from_iter(ListPage::decode(&page).unwrap().entries().map(|it| it.bytes));
+    assert_eq!(sizes, [LARGE as u64; 40]);
+    for n in 0..15 {
+        put(&script, n, &seen[n], &[2; 10]);
+        script.delete(n % 3, &keys[15 + n], &[]);
+    }
+    let read = sum_counters(&script, "engine.block_read_bytes") - before;
+    assert!(read < 10 * LARGE as u64, "{read}");
+    assert!((15..30).all(|n| !script.has_value(&keys[n])));
+    (30..33).for_each(|n| drop(put(&script, n, &stale[n], &[2; 10])));
+    script.world.run_for(Duration::from_millis(500));
+    let has_values = |n: usize, values: &[_]| list_values(&script, n % 3, &keys[n]) == values;
+    assert!((0..15).all(|n| has_values(n, &[(Some(2), 10)])));
+    assert!((30..33).all(|n| has_values(n, &[(Some(1), LARGE), (Some(2), 10)])));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use crate::node::overload::transit;
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::replacement::{Replacement, cut_head};
 use coronet_ring::causality::token_clock::TokenClock;
 use coronet_ring::rpc::operation::LoneRound;
 use coronet_ring::rpc::register::{Ballot, Content, Register};
@@ -14,11 +15,20 @@ use coronet_ring::rpc::{Durability, ReplicaError, Reply};
 use coronet_ring::{Cycle, Subpartition};
 
 use super::header::CallHeader;
-use super::write::{CopyWriter, RegisterWrite, WriteOptions, update_replica};
+use super::write::{CopyWriter, RegisterWrite, WriteOptions, replace_replica, update_replica};
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{OpenKeyspace, RegisterId, Store};
 use crate::node::{ControlId, ControlMessage, CoreId, NodeEnv};
+
+/// A smaller copy is sent faster than its head is cut. Most values in simulations are short.
+const MIN_CUT_BYTES: usize = if cfg!(debug_assertions) { 0 } else { 512 };
+
+/// What a promise shows of this replica's copy.
+enum Shown {
+    Whole(Option<Vec<u8>>),
+    Head(Vec<u8>),
+}
 
 /// This replica in one request.
 pub(super) struct Acceptor<E: NodeEnv> {
@@ -61,12 +71,12 @@ impl<E: NodeEnv> Acceptor<E> {
         let ballot = step.ballot();
         match (step, self.promise(ballot)) {
             (_, Err(error)) => self.respond(Err(error)),
-            (Step::Prepare { key, .. }, Ok(before)) if before < ballot => {
-                if let Some(promise) = self.find_promise(id, &key) {
+            (Step::Prepare { key, wants_head, .. }, Ok(before)) if before < ballot => {
+                if let Some(promise) = self.find_promise(id, &key, wants_head) {
                     return self.respond(Ok(promise));
                 }
                 store.context().env().spawn(TaskClass::Foreground, async move {
-                    self.respond(self.read_promise(id, &key).await);
+                    self.respond(self.read_promise(id, &key, wants_head).await);
                 });
             }
             (Step::Store { register, object }, Ok(before)) if can_store(ballot, before) => {
@@ -117,23 +127,36 @@ impl<E: NodeEnv> Acceptor<E> {
     }
 
     /// [`Self::read_promise`], if that would wait for no read, no sync and no room.
-    fn find_promise(&self, id: RegisterId, key: &[u8]) -> Option<Reply> {
+    fn find_promise(&self, id: RegisterId, key: &[u8], wants_head: bool) -> Option<Reply> {
         let store = &self.store;
         let has_room = |object: Option<&[u8]>| {
             transit::has_room(store.context().env(), object, || self.find_proposer())
         };
         let register = store.registers().find_durable(id)?;
         has_room(register.find_proposal().map(|(object, _)| object)).then_some(())?;
-        let read = self.keyspace.tree.get_cached(&self.to_engine_key(key), |stored| {
-            has_room(stored).then(|| stored.map(<[u8]>::to_vec))
-        });
+        let show = |stored: Option<&[u8]>| {
+            let whole = || has_room(stored).then(|| Shown::Whole(stored.map(<[u8]>::to_vec)));
+            try_cut_head(stored, wants_head).or_else(whole)
+        };
+        let (tree, key) = (&self.keyspace.tree, self.to_engine_key(key));
+        // The leaf is durable, so both find the same. But the first caches no row for a write to remove.
+        let read = if wants_head {
+            tree.get_latest_cached(&key, show)
+        } else {
+            tree.get_cached(&key, show)
+        };
         let Ok(CachedRead::Done(Some(copy))) = read else { return None };
         Some(self.build_promise(register, copy, store.dots().read_token_clock()))
     }
 
     /// Reads the register first, so that the copy has what the register calls committed. Reads the
     /// clock before the copy, so that a plain write that it issues and the copy lacks is later.
-    async fn read_promise(&self, id: RegisterId, key: &[u8]) -> Result<Reply, ReplicaError> {
+    async fn read_promise(
+        &self,
+        id: RegisterId,
+        key: &[u8],
+        wants_head: bool,
+    ) -> Result<Reply, ReplicaError> {
         let store = &self.store;
         let register = store.registers().read(id).await?;
         let clock = store.dots().read_token_clock();
@@ -143,16 +166,27 @@ impl<E: NodeEnv> Acceptor<E> {
         if !transit::has_room(store.context().env(), proposal, || control) {
             return Err(ReplicaError::Busy);
         }
-        let copy =
-            store.read_for_core(&self.keyspace.tree, &self.to_engine_key(key), control).await;
+        let copy = self.read_copy(&self.to_engine_key(key), wants_head).await;
         let copy = copy.map_err(|error| to_replica_error(&error))?;
         self.check_vote()?;
         Ok(self.build_promise(register, copy, clock))
     }
 
-    fn build_promise(&self, register: Register, copy: Option<Vec<u8>>, clock: TokenClock) -> Reply {
-        let mut promise = Promise::default();
-        (promise.register, promise.copy) = (register, copy);
+    async fn read_copy(&self, key: &[u8], wants_head: bool) -> coronet_lsm::Result<Shown> {
+        let tree = &self.keyspace.tree;
+        if wants_head && let Some(head) = tree.find_head(key).await? {
+            return Ok(Shown::Head(head));
+        }
+        let copy = self.store.read_for_core(tree, key, self.find_proposer()).await?;
+        Ok(try_cut_head(copy.as_deref(), wants_head).unwrap_or(Shown::Whole(copy)))
+    }
+
+    fn build_promise(&self, register: Register, copy: Shown, clock: TokenClock) -> Reply {
+        let mut promise = Promise { register, ..Promise::default() };
+        (promise.copy, promise.is_head) = match copy {
+            Shown::Whole(copy) => (copy, false),
+            Shown::Head(head) => (Some(head), true),
+        };
         promise.highest = self.store.registers().highest_ballot();
         promise.wall_micros = clock.wall_micros;
         promise.is_time_unsteady = clock.is_unsteady;
@@ -171,7 +205,10 @@ impl<E: NodeEnv> Acceptor<E> {
         let ballot = register.ballot;
         let commit = RegisterWrite { entry: (id, register.clone()), is_answered: true };
         let options = self.build_options(commit);
-        update_replica(&Rc::clone(&self.store), engine_key, options, move |writer, key, stored| {
+        let has_heads = self.keyspace.tree.can_have_heads();
+        let replacement = has_heads.then(|| Replacement::of_merge(&object)).flatten();
+        let store = Rc::clone(&self.store);
+        replace_replica(&store, engine_key, options, replacement, move |writer, key, stored| {
             self.confirm_ballot(ballot)?;
             // The commit may rest on the accept of a replica that has lost its disk since, and
             // whose rebuild has found no trace of the round here.
@@ -312,6 +349,10 @@ impl<E: NodeEnv> Acceptor<E> {
             });
         });
     }
+}
+
+fn try_cut_head(copy: Option<&[u8]>, wants_head: bool) -> Option<Shown> {
+    cut_head(copy.filter(|copy| wants_head && copy.len() > MIN_CUT_BYTES)?).map(Shown::Head)
 }
 
 fn can_store(ballot: Ballot, promised: Ballot) -> bool {

@@ -18,7 +18,7 @@ use crate::node::NodeEnv;
 use crate::node::shard::engine_key::to_user_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::prefix_scan::{build_prefix_range, find_next_partition};
-use crate::node::shard::store::{ENTRIES_PER_YIELD, OpenKeyspace, Store, build_scan_options};
+use crate::node::shard::store::{ENTRIES_PER_YIELD, OpenKeyspace, Store, build_listing_options};
 
 /// A fifth of the time after which the coordinator turns to other replicas.
 const MAX_LOOKAHEAD_TIME: Duration = Duration::from_millis(100);
@@ -118,7 +118,7 @@ impl<E: NodeEnv> KeyListing<E> {
         // A rebuild may complete a later partition after this scan has seen it empty.
         let is_rebuilding = self.store.incomplete().len() > 0;
         let range = build_prefix_range(partition, &self.prefix, after);
-        let scan = self.keyspace.tree.scan(build_scan_options(range)).await;
+        let scan = self.keyspace.tree.scan(build_listing_options(range)).await;
         let mut scan = scan.map_err(|error| to_replica_error(&error))?;
         let mut entries = Vec::new();
         while let Some((engine_key, stored)) = scan.entry() {
@@ -126,7 +126,8 @@ impl<E: NodeEnv> KeyListing<E> {
                 return Ok(PartitionKeys { entries, is_complete: false });
             }
             let object = ObjectRef::decode(stored).map_err(|_| ReplicaError::Corrupt)?;
-            let object = summarize(&object).map_err(|_| ReplicaError::Corrupt)?;
+            let object =
+                summarize(&object, scan.omitted_bytes()).map_err(|_| ReplicaError::Corrupt)?;
             let entry = KeySummary { key: to_user_key(engine_key).to_vec(), object };
             self.room.count_entry(&entry);
             entries.push(entry);

@@ -29,7 +29,7 @@ use crate::node::shard::object_view::resolve_conflict_policy;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::prefix_scan::{build_prefix_range, find_next_partition};
 use crate::node::shard::store::{
-    ENTRIES_PER_YIELD, EngineReader, OpenKeyspace, TreeReader, build_scan_options,
+    ENTRIES_PER_YIELD, EngineReader, OpenKeyspace, TreeReader, build_listing_options,
 };
 use crate::node::{NodeEnv, PendingReply, to_nanos};
 
@@ -185,7 +185,7 @@ impl<E: NodeEnv> Lists<E> {
 
     async fn run_listing(&self, mut listing: Listing<E>) {
         let mut scan =
-            match listing.tree.scan(build_scan_options(listing.build_remaining_range())).await {
+            match listing.tree.scan(build_listing_options(listing.build_remaining_range())).await {
                 Ok(scan) => scan,
                 Err(error) => return self.connections.send_error(&listing.reply, &error.into()),
             };
@@ -234,6 +234,7 @@ impl<E: NodeEnv> Lists<E> {
             if entries_read.is_multiple_of(ENTRIES_PER_YIELD) {
                 self.context.env().coop().await;
             }
+            let omitted_bytes = scan.omitted_bytes() as u64;
             let Some((engine_key, stored)) = scan.next().await? else {
                 let next = find_next_partition(scan, listing.last_partition.0);
                 if listing.prefix.is_empty() || next >= listing.partitions.end {
@@ -247,7 +248,7 @@ impl<E: NodeEnv> Lists<E> {
                     break PageEnd::Full;
                 }
                 let range = build_prefix_range(next, &listing.prefix, &[]);
-                *scan = listing.tree.scan(build_scan_options(range)).await?;
+                *scan = listing.tree.scan(build_listing_options(range)).await?;
                 continue;
             };
             let Some((partition, key)) = engine_key.split_first_chunk::<2>() else { continue };
@@ -257,7 +258,7 @@ impl<E: NodeEnv> Lists<E> {
             let now = self.context.env().now();
             let wall_millis = self.engine.wall_micros_at(now) / 1000;
             if let Some(entry) = to_list_entry(key, &object, listing.conflicts, wall_millis) {
-                page.push(entry);
+                page.push(ListEntry { bytes: entry.bytes + omitted_bytes, ..entry });
             }
             listing.last_partition = PartitionId(partition);
             listing.last_key = key.to_vec();

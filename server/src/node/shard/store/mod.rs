@@ -46,7 +46,8 @@ pub(super) use key_locks::{KeyUpdate, UpdateId, is_slow_to_update};
 pub(super) use keyspaces::{KeyspaceStamp, Keyspaces, OpenKeyspace};
 pub(super) use leftovers::PartitionSet;
 pub(super) use reader::{
-    ENTRIES_PER_YIELD, EngineReader, TreeReader, build_scan_options, to_leaf_mask,
+    ENTRIES_PER_YIELD, EngineReader, TreeReader, build_listing_options, build_scan_options,
+    to_leaf_mask,
 };
 pub(super) use registers::RegisterId;
 pub(super) use sums::{ObjectWrite, TallyRef};

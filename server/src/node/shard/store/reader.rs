@@ -161,6 +161,11 @@ impl<E: NodeEnv> TreeReader<E> {
         head.inspect(|_| mark(Mark::HeadReplacesRead))
     }
 
+    /// The head of the newest object, if its value is in a blob file.
+    pub fn find_head(&self, key: &[u8]) -> impl Future<Output = Result<Option<Vec<u8>>>> {
+        self.0.find_head(key)
+    }
+
     /// Runs `repeat` after a [`Self::load`], which has counted as its read.
     pub fn repeat_reads<R>(&self, repeat: impl FnOnce() -> R) -> R {
         self.0.repeat_reads(repeat)
@@ -221,4 +226,9 @@ pub(in crate::node::shard) fn to_leaf_mask(leaves: &LeafSet) -> Option<LeafMask>
 /// Listings skip expired objects themselves, so that a page can end among them.
 pub(in crate::node::shard) fn build_scan_options(range: ScanRange) -> ScanOptions {
     ScanOptions { range, include_expired: true, ..ScanOptions::default() }
+}
+
+/// A listing of keys needs only the lengths of their values.
+pub(in crate::node::shard) fn build_listing_options(range: ScanRange) -> ScanOptions {
+    ScanOptions { prefer_heads: true, ..build_scan_options(range) }
 }

@@ -33,6 +33,8 @@ use crate::node::shard::error::to_replica_error;
 pub(super) const REGISTERS: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(5);
 /// A partition's ceiling is written once in 16 million rounds.
 const CEILING_STEP: Ballot = 1 << 24;
+/// With 100 writes that wait for their sync, one promise in 40 waits for the write of another leaf.
+const CHANGE_SLOTS: usize = 16 * LEAVES;
 /// The last register of a page may exceed it.
 const MAX_PAGE_BYTES: usize = 1 << 20;
 
@@ -99,8 +101,8 @@ pub(in crate::node::shard) struct Registers<E: NodeEnv> {
     known_ceilings: RefCell<Vec<Ballot>>,
     /// Counts the writes by leaf, over all partitions and keyspaces.
     writes: Vec<Cell<u64>>,
-    /// In the same way, the last write that a promise must await: of a register, a copy or a ceiling.
-    last_changes: Box<[Cell<Seq>; LEAVES]>,
+    /// By [slot](to_change_slot), the last write that a promise must await: of a register, a copy or a ceiling.
+    last_changes: Box<[Cell<Seq>; CHANGE_SLOTS]>,
     /// Counts the pages that new replicas have asked for.
     listings: Cell<u64>,
     /// The registers that may have a proposal, and when each was last written or swept.
@@ -183,13 +185,13 @@ impl<E: NodeEnv> Registers<E> {
     }
 
     #[inline]
-    pub(super) fn record_change(&self, leaf: u8, commit: &Commit) {
-        self.last_changes[usize::from(leaf)].set(commit.seq());
+    pub(super) fn record_change(&self, partition: PartitionId, leaf: u8, commit: &Commit) {
+        self.last_changes[to_change_slot(partition, leaf)].set(commit.seq());
     }
 
     #[inline]
     pub(super) fn find_last_change(&self, leaf: Subpartition) -> Seq {
-        self.last_changes[usize::from(leaf.first_leaf())].get()
+        self.last_changes[to_change_slot(leaf.partition, leaf.first_leaf())].get()
     }
 
     /// A full disk takes the next steps on such a register, so that its round can end.
@@ -199,7 +201,7 @@ impl<E: NodeEnv> Registers<E> {
 
     /// The register, if it is in memory, and it is durable with its ceiling and the copies of its leaf.
     pub fn find_durable(&self, id: RegisterId) -> Option<Register> {
-        let last_change = self.last_changes[usize::from(id.leaf)].get();
+        let last_change = self.last_changes[to_change_slot(id.partition, id.leaf)].get();
         if !self.engine.is_durable(last_change) && !seeded(Bug::PromiseAwaitsNoSync) {
             return None;
         }
@@ -236,7 +238,7 @@ impl<E: NodeEnv> Registers<E> {
             batch.accept_when_full();
         }
         let commit = convert(self.tree()?.write(&batch, SyncMode::Durable))?;
-        self.record_change(id.leaf, &commit);
+        self.record_change(id.partition, id.leaf, &commit);
         self.record_write(id, register);
         Ok(UncommittedWrite::durable(commit))
     }
@@ -340,6 +342,11 @@ impl<E: NodeEnv> Registers<E> {
         }
         convert(self.engine.sync_wal().await)
     }
+}
+
+#[inline]
+fn to_change_slot(partition: PartitionId, leaf: u8) -> usize {
+    (usize::from(partition.0) * LEAVES + usize::from(leaf)) % CHANGE_SLOTS
 }
 
 fn new_batch() -> WriteBatch {

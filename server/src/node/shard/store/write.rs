@@ -83,7 +83,7 @@ impl<E: NodeEnv> Store<E> {
             self.record_object(keyspace, write);
             let commit = keyspace.write_entry(write, &decoded, &change, sync_mode)?;
             self.ledger.record_write(keyspace, to_partition(key), &change);
-            self.registers.record_change(change.leaf, &commit);
+            self.registers.record_change(to_partition(key), change.leaf, &commit);
             return Ok(UncommittedWrite { commit, sync_mode, hint: None });
         }
         let expiry = self.stage_object(batch, keyspace, write, &decoded, &change);
@@ -96,7 +96,7 @@ impl<E: NodeEnv> Store<E> {
         }
         let commit = keyspace.tree.writable().write(batch, sync_mode)?;
         self.ledger.record_write(keyspace, to_partition(key), &change);
-        self.registers.record_change(change.leaf, &commit);
+        self.registers.record_change(to_partition(key), change.leaf, &commit);
         if let Some((id, register)) = options.register {
             self.registers.record_write(*id, register);
         }

@@ -61,6 +61,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::SummaryOfOlderTable,
         Bug::SummariesOfOtherTable,
         Bug::HeadOutlastsWrite,
+        Bug::HeadOutlastsRound,
         Bug::RecordPassesFence,
         Bug::RecordEndsWithReply,
         Bug::AnswerOvertakesReport,
