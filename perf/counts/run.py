@@ -31,6 +31,9 @@ REQUESTS = {
     "quorum GET": (3, 100, True),
     "quorum PUT": (3, 0, True),
 }
+# The same requests on data of 20 times the cache. They are only simulated.
+COLD_REQUESTS = {"cold quorum GET": "quorum GET", "cold quorum PUT": "quorum PUT"}
+COLD_OPTIONS = "--keys 5000 --cache 256KiB --memtable 512KiB"
 # A count fails above this factor of its baseline, plus the rounding of the baseline.
 TOLERANCES = {"instructions": 1.02, "allocations": 1.02, "system calls": 2}
 ROUNDING = 0.01
@@ -47,12 +50,12 @@ def count_allocations(profile):
     return sum(map(int, counts))
 
 
-def count_simulated(simulator, nodes, read_percent, has_keys):
+def count_simulated(simulator, nodes, read_percent, has_keys, options="--keys 1000"):
     profile = simulator.with_name("profile")
     callgrind = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={profile}"]
     callgrind += ["--dump-instr=yes", "--compress-strings=no", "--compress-pos=no"]
     callgrind += ["--zero-before=*::measure_window", *(f"--toggle-collect={name}" for name in TOGGLES)]
-    load = f"load --json --nodes {nodes} --control-cores 0 --keys 1000 --millis 100 --read-percent {read_percent}"
+    load = f"load --json --nodes {nodes} --control-cores 0 {options} --millis 100 --read-percent {read_percent}"
     command = [*callgrind, simulator, *load.split(), *([] if has_keys else ["--empty"])]
     window = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
     if window["failed"] or window["misses"] != (0 if has_keys else window["requests"]):
@@ -84,6 +87,8 @@ def count_requests(build):
         subprocess.run(["strip", "--strip-debug", "-o", simulator, build / "coronet-sim"], check=True)
         for name, request in REQUESTS.items():
             counts[name] = count_simulated(simulator, *request)
+        for name, cached in COLD_REQUESTS.items():
+            counts[name] = count_simulated(simulator, *REQUESTS[cached], COLD_OPTIONS)
     for count in (1, 3):
         with start_nodes(build, count) as nodes:
             for name, (_, *load) in filter(lambda item: item[1][0] == count, REQUESTS.items()):
