@@ -4,7 +4,7 @@
     perf/model/on_disk.py COSTS.json [DIR] [--cluster NODESxDATA+CONTROL]... [--slice DIVISOR]
 
 COSTS.json is the output of `run.py`; DIR (target/release) has coronet and coronet-sim. All times are virtual, so
-the report does not depend on this machine. Takes about 25 CPU minutes and 8 GiB of memory. To look for a
+the report does not depend on this machine. Takes about 30 CPU minutes and 8 GiB of memory. To look for a
 cluster, try slices first: they have a part of its cores, keys and requests, and its whole disk.
 """
 
@@ -32,7 +32,7 @@ RATE = 1_000_000
 PARTITIONS = 4096
 DISK_MB = 32_000
 SEEDS = (1, 2)
-# For a p99 of 2, 5 and 10 ms.
+# For a p99 of about 2, 5 and 10 ms.
 CLUSTERS = ["3x96+16", "3x50+10", "3x40+8"]
 ONE_NODE = (
     "--nodes 1 --control-cores 0 --data-cores 8 --keys 400000 --cache 2MiB --memtable 4MiB --disk-bandwidth 2000"
