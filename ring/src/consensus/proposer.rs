@@ -35,6 +35,10 @@ const ROUND_TIMEOUT: Micros = 500_000;
 const BYTES_PER_MICRO: u64 = 4;
 /// The random part of the pause after a failure is up to 1 ms at first and up to 128 ms in the end.
 const MAX_PAUSE_DOUBLINGS: u32 = 7;
+/// A write to more than a majority holds up others for 50 ms while it waits for a slow replica. Each
+/// further round doubles that up to 400 ms, so that it also succeeds on a busy key with a distant replica.
+const YIELD_DELAY: Micros = 50_000;
+const MAX_YIELD_DOUBLINGS: u32 = 3;
 /// Rounds of one operation, which bounds the verdicts that it remembers.
 const MAX_FAILURES: u32 = 64;
 
@@ -75,6 +79,9 @@ pub struct Proposer {
     has_lost_attempt: bool,
     /// The reply that waits for more commits than those of a majority.
     held_verdict: Option<Verdict>,
+    /// The turn has passed on while that reply waits.
+    has_yielded: bool,
+    yields_at: Micros,
     fates: Vec<(u64, Fate)>,
     succession: Succession,
     failures: u32,
@@ -109,6 +116,8 @@ impl Proposer {
             bypassed_leader: None,
             has_lost_attempt: false,
             held_verdict: None,
+            has_yielded: false,
+            yields_at: 0,
             fates: Vec::new(),
             succession: Succession::Oldest,
             failures: 0,
@@ -164,13 +173,37 @@ impl Proposer {
             Phase::Running(round) => round.next_tick(),
             _ => None,
         };
-        Some(self.wakes_at.min(self.deadline).min(of_round.unwrap_or(Micros::MAX)))
+        let ticks = [of_round, self.find_yield_time()].into_iter().flatten();
+        Some(ticks.fold(self.wakes_at.min(self.deadline), Micros::min))
     }
 
-    /// No other proposer with the same ballots may take a turn on the leaf until this one replies
-    /// or [is routing](Self::is_routing).
+    /// No other proposer with the same ballots may take a turn on the leaf until this one replies,
+    /// [yields](Self::yield_turn) or [is routing](Self::is_routing).
     pub fn take_turn(&mut self, world: &mut World<'_>, effects: &mut Vec<Effect>) {
         self.start_round(None, world, effects);
+    }
+
+    /// Whether the operation has held its turn for a while, only to wait for more than a majority.
+    pub fn can_yield_turn(&self, now: Micros) -> bool {
+        self.find_yield_time().is_some_and(|at| now >= at)
+    }
+
+    fn find_yield_time(&self) -> Option<Micros> {
+        let is_beyond_majority = match &self.phase {
+            Phase::Running(round) => round.is_preparing_widely() && self.task.proposed.is_empty(),
+            Phase::Finishing(_) => self.held_verdict.is_some() && !self.has_yielded,
+            _ => false,
+        };
+        is_beyond_majority.then_some(self.yields_at)
+    }
+
+    /// Takes the place of a tick while others wait for the turn. Without a result, the operation
+    /// queues behind them.
+    pub fn yield_turn(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
+        match self.phase {
+            Phase::Finishing(_) => self.has_yielded = true,
+            _ => self.pause(Phase::Routing, world, effects),
+        }
     }
 
     pub fn tick(&mut self, world: &mut World<'_>, effects: &mut Vec<Effect>) {
@@ -345,6 +378,7 @@ impl Proposer {
     }
 
     fn advance_round(&mut self, world: &mut World<'_>, effects: &mut Vec<Effect>) {
+        self.yields_at = world.now + (YIELD_DELAY << self.failures.min(MAX_YIELD_DOUBLINGS));
         let Phase::Running(round) = &mut self.phase else { return };
         match round.advance(&mut self.task, world, effects) {
             Progress::Waiting => {}

@@ -172,6 +172,8 @@ enum Stage {
     Prepare {
         stragglers_until: Option<Micros>,
     },
+    /// A majority has promised, and the write needs more.
+    WidePrepare,
     /// Only the majority that has promised first gets the object, until it fails or is late.
     NarrowAccept {
         until: Micros,
@@ -253,7 +255,10 @@ impl Round {
             Stage::NarrowPrepare { until }
             | Stage::NarrowAccept { until }
             | Stage::OwnAccept { until } => Some(until),
-            Stage::WaryAccept | Stage::Accept { .. } | Stage::Commit { .. } => None,
+            Stage::WidePrepare
+            | Stage::WaryAccept
+            | Stage::Accept { .. }
+            | Stage::Commit { .. } => None,
         }
     }
 
@@ -265,7 +270,12 @@ impl Round {
     }
 
     fn is_preparing(&self) -> bool {
-        matches!(self.stage, Stage::NarrowPrepare { .. } | Stage::Prepare { .. })
+        use Stage::{NarrowPrepare, Prepare, WidePrepare};
+        matches!(self.stage, NarrowPrepare { .. } | Prepare { .. } | WidePrepare)
+    }
+
+    pub(super) fn is_preparing_widely(&self) -> bool {
+        matches!(self.stage, Stage::WidePrepare)
     }
 
     /// The object that the round has asked the replicas to merge.
@@ -382,12 +392,12 @@ impl Round {
         }
         match self.stage {
             _ if !self.votes.has_majority(Vote::is_granted) => {
-                if let Stage::Prepare { stragglers_until } = &mut self.stage {
-                    *stragglers_until = None;
+                if self.is_preparing() {
+                    self.stage = Stage::Prepare { stragglers_until: None };
                 }
                 Progress::Waiting
             }
-            Stage::NarrowPrepare { .. } | Stage::Prepare { .. } => {
+            Stage::NarrowPrepare { .. } | Stage::Prepare { .. } | Stage::WidePrepare => {
                 self.propose(task, world, effects).unwrap_or(Progress::Failed)
             }
             Stage::NarrowAccept { .. }
@@ -424,7 +434,13 @@ impl Round {
         let is_short =
             !terms.is_linearizable && self.votes.summarize().acknowledgments < terms.min_acks;
         if (is_short || task.has_met_full_disk) && self.votes.has_pending() {
+            if is_short {
+                self.stage = Stage::WidePrepare;
+            }
             return Ok(Progress::Waiting);
+        }
+        if self.is_preparing_widely() {
+            self.stage = Stage::Prepare { stragglers_until: None };
         }
         // Any majority will do. One that agrees has nothing to finish, which would need room.
         if task.has_met_full_disk {

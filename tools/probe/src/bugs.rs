@@ -377,6 +377,8 @@ crate::named_enum! {
         ScriptRunsTwice = "script-runs-twice",
         /// A round uses the head of an object although its value stays as a sibling.
         HeadOutlastsRound = "head-outlasts-round",
+        /// A write to all replicas holds up the other rounds of its leaf while one replica is slow.
+        WideWriteHoldsTurn = "wide-write-holds-turn",
         /// A new value takes the memory of one whose successor is not committed yet.
         VisibleValueReused = "visible-value-reused",
         /// The fast path counts a replica toward W although it ignores its report.

@@ -8,6 +8,7 @@ use coronet_net::{ErrorCode, Op, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use futures_util::future::{join, join_all};
 
+use crate::hot_keys::set_delay;
 use crate::order::{check_trap, race, start};
 use crate::script::Script;
 
@@ -78,4 +79,28 @@ fn deletion_on_all_replicas_removes_a_write_that_only_the_slowest_has() {
         script.heal();
         assert!(!script.has_value(key.to_string().as_bytes()), "key {key}");
     }
+}
+
+#[test]
+fn deletion_on_all_replicas_lets_others_pass_while_one_replica_is_slow() {
+    check_trap("N=3", Bug::WideWriteHoldsTurn, |script| {
+        let env = &script.world.sim.node_env("clients");
+        (0..10).all(|key| {
+            script.redis(0, &format!("SET {key} old"));
+            set_delay(script, 1000);
+            (0..2).for_each(|to| script.world.peer_network.slow_down(2, to, 400));
+            let other = async {
+                // It meets the wait for the last promise, or that for the last commit.
+                env.sleep(Duration::from_millis(10 + 100 * key)).await;
+                let sent = env.now();
+                let reply = script.exchange_redis(0, &format!("SET {key} new NX")).await;
+                !reply.starts_with('-') && env.now().since(sent) < Duration::from_millis(150)
+            };
+            let wide = delete(script, 0, key, Quorum::ALL);
+            let (status, has_passed) = script.world.sim.block_on(join(wide, other));
+            assert_eq!(status, Status::Ok);
+            script.heal();
+            has_passed
+        })
+    });
 }

@@ -54,7 +54,7 @@ impl<E: NodeEnv> Coordination<E> {
         let RequestInfo { keyspace, n, leaf: Some(leaf), .. } = *info else { return Vec::new() };
         let explained = ExplainedTurn::new(&self.env, info).map(|turn| match &cue {
             Cue::Input(input) => turn.with_input(input),
-            Cue::Turn | Cue::Fate(_) => turn,
+            Cue::Turn | Cue::Yield | Cue::Fate(_) => turn,
         });
         let is_in = |phase: fn(&Proposer) -> bool, all: &Self| {
             all.requests.find_proposer(id).is_some_and(phase)
@@ -80,9 +80,10 @@ impl<E: NodeEnv> Coordination<E> {
             random: self.env.random(),
             ballots: self.turns.ballots(&self.env),
         };
+        let yields = matches!(cue, Cue::Yield);
         let effects = self.requests.step_proposer(id, cue, &mut world);
         let has_replied = effects.iter().any(|effect| matches!(effect, Effect::Reply(_)));
-        if !was_riding && (has_replied || is_in(Proposer::is_routing, self)) {
+        if !was_riding && (has_replied || yields || is_in(Proposer::is_routing, self)) {
             self.end_turn(id, (keyspace, leaf));
         } else if !was_riding && !was_queued && is_in(Proposer::is_queued, self) {
             self.turns.join((keyspace, leaf), id);
@@ -150,8 +151,15 @@ impl<E: NodeEnv> Coordination<E> {
     fn step_coordinator(&mut self, id: u64, input: Input) -> Vec<Effect> {
         let now = self.env.now();
         let Some(info) = self.requests.get(id) else { return Vec::new() };
-        if info.leaf.is_some() {
-            return self.step_proposer(id, Cue::Input(input));
+        if let Some(leaf) = info.leaf {
+            let yields = matches!(input, Input::Tick)
+                && self.turns.has_waiting((info.keyspace, leaf))
+                && self
+                    .requests
+                    .find_proposer(id)
+                    .is_some_and(|it| it.can_yield_turn(to_micros(now)))
+                && !seeded(Bug::WideWriteHoldsTurn);
+            return self.step_proposer(id, if yields { Cue::Yield } else { Cue::Input(input) });
         }
         let replication = Replication::new(info.keyspace, info.n);
         let placement = KeyspacePlacement { sets: &self.replica_sets, replication };

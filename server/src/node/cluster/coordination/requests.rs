@@ -117,6 +117,7 @@ pub(super) enum Input {
 pub(super) enum Cue {
     Input(Input),
     Turn,
+    Yield,
     Fate(Fate),
 }
 
@@ -484,9 +485,10 @@ impl Coordinators {
         let mut effects = self.take_effect_buffer();
         let Some(request) = self.running.get_mut(&id) else { return effects };
         let Some(proposer) = request.coordinator.as_proposer() else { return effects };
-        let is_tick = matches!(cue, Cue::Input(Input::Tick));
+        let is_tick = matches!(cue, Cue::Input(Input::Tick) | Cue::Yield);
         match cue {
             Cue::Turn => proposer.take_turn(world, &mut effects),
+            Cue::Yield => proposer.yield_turn(world, &mut effects),
             Cue::Fate(fate) => proposer.end_ride(fate, world, &mut effects),
             Cue::Input(Input::Tick) => proposer.tick(world, &mut effects),
             Cue::Input(Input::NodeFailed(node)) => {

@@ -172,6 +172,10 @@ impl Turns {
         !self.granted.is_empty() || !self.urgent.is_empty()
     }
 
+    pub(super) fn has_waiting(&self, leaf: Leaf) -> bool {
+        self.queues.get(&leaf).is_some_and(|queue| !queue.waiting.is_empty())
+    }
+
     pub(super) fn list_holders(&self) -> Vec<u64> {
         let holders = self.queues.values().filter_map(|queue| match queue.turn {
             Turn::HeldBy(id) => Some(id),

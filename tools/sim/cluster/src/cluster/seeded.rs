@@ -62,6 +62,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::SummariesOfOtherTable,
         Bug::HeadOutlastsWrite,
         Bug::HeadOutlastsRound,
+        Bug::WideWriteHoldsTurn,
         Bug::RecordPassesFence,
         Bug::RecordEndsWithReply,
         Bug::AnswerOvertakesReport,
