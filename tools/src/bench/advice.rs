@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::coronet::KEY_ABSENT;
+use super::driver::KEY_ABSENT;
 use super::histogram::format_micros;
 use super::hosts;
 use super::report::Report;

@@ -221,7 +221,7 @@ pub struct RunArgs {
     pub settle_limit: f64,
     /// Make each write conditional: it fails if its key has no value. Store the keys first, as with
     /// --load.
-    #[arg(long, conflicts_with_all = ["other_server", "load_only", "w", "quorums", "durability"])]
+    #[arg(long, conflicts_with_all = ["load_only", "w", "quorums", "durability"])]
     pub if_present: bool,
     /// Measure the Cassandra nodes at these addresses instead, at QUORUM; up to three nodes.
     #[arg(long, value_name = "HOST:PORT,..", group = "other_server")]
@@ -288,6 +288,13 @@ impl RunArgs {
     /// Refuses a run that the driver of `protocol` cannot perform.
     fn check_support(&self, protocol: &Protocol, workload: &Workload) -> Result<(), String> {
         let mix = &workload.mix;
+        if self.if_present
+            && !matches!(protocol, Protocol::Coronet(_) | Protocol::Etcd | Protocol::Cassandra)
+        {
+            let text = "--if-present works with Coronet's own protocol, --etcd and --cassandra: \
+                        omit it for this server";
+            return Err(text.into());
+        }
         if self.if_present
             && (mix.insert + mix.delete > 0 || mix.update + mix.read_modify_write == 0)
         {
@@ -435,6 +442,13 @@ mod tests {
     }
 
     #[test]
+    fn servers_with_conditional_writes_accept_if_present() {
+        for server in ["--strict", "--etcd a:1", "--cassandra a:1"] {
+            assert!(build_job(&format!("{server} --if-present")).unwrap().setup.if_present);
+        }
+    }
+
+    #[test]
     fn option_without_meaning_for_the_server_is_refused() {
         for options in [
             "--wait 1",
@@ -444,6 +458,11 @@ mod tests {
             "--resp a:1 --raw b:1",
             "--resp a:1 --quorums 1/1",
             "--resp a:1 --workload e",
+            "--resp a:1 --if-present",
+            "--resp a:1 --wait 1 --if-present",
+            "--raw a:1 --if-present",
+            "--memcached a:1 --if-present",
+            "--cassandra a:1 --if-present --workload d",
             "--cassandra a:1 --wait 1",
             "--cassandra a:1 --etcd b:1",
             "--cassandra a:1 --r 1",

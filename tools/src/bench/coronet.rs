@@ -20,14 +20,14 @@ use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId, PartitionMap, PlacementTable};
 use serde::{Deserialize, Serialize};
 
-use super::driver::{BenchError, Driver, Outcome, Output, ParsedReply, Quorums, WireRequest, dial};
+use super::driver::{
+    BenchError, Driver, KEY_ABSENT, Outcome, Output, ParsedReply, Quorums, WireRequest, dial,
+};
 use super::server_side::Counters;
 use super::stream::Stream;
 use crate::common::args::DurabilityArg;
 use crate::common::login::Login;
 
-/// The error of a conditional write whose condition is false.
-pub(super) const KEY_ABSENT: &str = "key-absent";
 const CLIENT_NAME: &str = "coronet bench";
 /// Limit for the reply to HELLO, which announces the server's own limit.
 const MAX_HELLO_REPLY_BYTES: u32 = 1 << 20;

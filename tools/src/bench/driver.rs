@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::stream::Stream;
 
+/// The error of a conditional write whose condition is false.
+pub const KEY_ABSENT: &str = "key-absent";
+
 /// The kinds of requests whose latencies are recorded separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -169,6 +172,7 @@ pub trait Driver: Clone + Send + 'static {
     fn set_quorums(&mut self, _quorums: Quorums) {}
 
     /// Lets the next PUTs fail if their keys have no value. No request may be in flight.
+    /// `RunArgs::check_support` refuses `--if-present` for the drivers that keep this default.
     fn set_conditional(&mut self, _is_conditional: bool) {}
 
     fn encode(

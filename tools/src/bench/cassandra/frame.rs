@@ -24,6 +24,9 @@ const HAS_VALUES: u8 = 0x01;
 const SKIP_METADATA: u8 = 0x02;
 const ROWS_OF_ONE_TABLE: i32 = 0x0001;
 const ROWS_WITHOUT_METADATA: i32 = 0x0004;
+/// Name and type of the column in the result of a lightweight transaction.
+const APPLIED_NAME: &[u8] = b"[applied]";
+const BOOLEAN: u16 = 0x0004;
 
 pub fn encode_startup(out: &mut Vec<u8>) {
     encode_frame(out, 0, STARTUP, |out| {
@@ -107,6 +110,10 @@ pub enum Body<'a> {
         count: usize,
         first_cell: Option<&'a [u8]>,
     },
+    /// The result of a lightweight transaction.
+    Transaction {
+        is_applied: bool,
+    },
     Prepared {
         id: &'a [u8],
     },
@@ -161,6 +168,10 @@ impl<'a> Reader<'a> {
 
     fn read_rows(&mut self) -> Option<Body<'a>> {
         let flags = self.read_int()?;
+        // Only a lightweight transaction ignores SKIP_METADATA: its columns depend on its outcome.
+        if flags == ROWS_OF_ONE_TABLE {
+            return self.read_transaction();
+        }
         if flags & !ROWS_OF_ONE_TABLE != ROWS_WITHOUT_METADATA {
             return None;
         }
@@ -174,6 +185,20 @@ impl<'a> Reader<'a> {
             first_cell = Some(self.0.split_off(..length)?);
         }
         Some(Body::Rows { count, first_cell })
+    }
+
+    /// With IF EXISTS, both outcomes have one row and one column.
+    fn read_transaction(&mut self) -> Option<Body<'a>> {
+        let columns = self.read_int()?;
+        let _keyspace = self.read_short_bytes()?;
+        let _table = self.read_short_bytes()?;
+        let column = (self.read_short_bytes()?, u16::from_be_bytes(self.read_array()?));
+        let rows = self.read_int()?;
+        let cell_bytes = self.read_int()?;
+        let [cell] = self.read_array()?;
+        let is_expected =
+            (columns, rows, cell_bytes) == (1, 1, 1) && column == (APPLIED_NAME, BOOLEAN);
+        is_expected.then_some(Body::Transaction { is_applied: cell != 0 })
     }
 
     fn read_short_bytes(&mut self) -> Option<&'a [u8]> {

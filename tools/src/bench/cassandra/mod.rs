@@ -2,7 +2,8 @@
 //!
 //! Each request executes a prepared statement at QUORUM on a stream of its own, so replies arrive
 //! in any order. `frame` is the wire format; `setup` creates the table and prepares the statements
-//! on blocking sockets.
+//! on blocking sockets. A conditional write is a lightweight transaction at the default serial
+//! level, SERIAL; QUORUM is the level of its commit.
 //!
 //! Limits: clusters of up to three nodes, and no compression, tracing or custom payloads.
 //!
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use self::frame::{Body, Response};
 use self::setup::{Statements, Table};
-use super::driver::{BenchError, Driver, Outcome, Output, ParsedReply, WireRequest};
+use super::driver::{BenchError, Driver, KEY_ABSENT, Outcome, Output, ParsedReply, WireRequest};
 use super::stream::Stream;
 
 /// Stream ids are the non-negative values of an `i16`.
@@ -28,6 +29,7 @@ pub struct CassandraDriver {
     nodes: Vec<String>,
     table: Table,
     statements: Statements,
+    is_conditional: bool,
 }
 
 impl CassandraDriver {
@@ -41,7 +43,7 @@ impl CassandraDriver {
         let mut stream = opened?;
         let table = Table::create(&mut stream)?;
         let statements = table.prepare(&mut stream, timeout)?;
-        Ok(CassandraDriver { nodes, table, statements })
+        Ok(CassandraDriver { nodes, table, statements, is_conditional: false })
     }
 }
 
@@ -91,10 +93,17 @@ impl Driver for CassandraDriver {
         Ok(stream)
     }
 
+    fn set_conditional(&mut self, is_conditional: bool) {
+        self.is_conditional = is_conditional;
+    }
+
     fn encode(&mut self, out: &mut Output, id: u64, key: &[u8], request: WireRequest<'_>) {
-        let Statements { select, insert, delete } = &self.statements;
+        let Statements { select, insert, update_if_exists, delete } = &self.statements;
         let (statement, values): (_, &[&[u8]]) = match request {
             WireRequest::Get => (select, &[key]),
+            WireRequest::Put { value, .. } if self.is_conditional => {
+                (update_if_exists, &[value, key])
+            }
             WireRequest::Put { value, .. } => (insert, &[key, value]),
             WireRequest::Delete => (delete, &[key]),
             WireRequest::Scan { .. } => unreachable!("`RunArgs::check_support` refuses scans"),
@@ -110,7 +119,8 @@ impl Driver for CassandraDriver {
         };
         let Response { stream, body } = Response::parse(bytes)?;
         let outcome = match body {
-            Body::Void => Outcome::Stored,
+            Body::Void | Body::Transaction { is_applied: true } => Outcome::Stored,
+            Body::Transaction { is_applied: false } => Outcome::Failed(KEY_ABSENT.into()),
             Body::Rows { first_cell, .. } => first_cell.map_or(Outcome::Missing, Outcome::Value),
             Body::Error { code, .. } => describe_error(code),
             other => return Err(BenchError::Protocol(format!("{other:?} in reply to EXECUTE"))),

@@ -19,6 +19,7 @@ const SERVER_ERROR: i32 = 0x0000;
 pub struct Statements {
     pub select: Vec<u8>,
     pub insert: Vec<u8>,
+    pub update_if_exists: Vec<u8>,
     pub delete: Vec<u8>,
 }
 
@@ -89,6 +90,7 @@ impl Table {
         Ok(Statements {
             select: prepare(format!("SELECT v FROM {name} WHERE k = ?"))?,
             insert: prepare(format!("INSERT INTO {name} (k, v) VALUES (?, ?)"))?,
+            update_if_exists: prepare(format!("UPDATE {name} SET v = ? WHERE k = ? IF EXISTS"))?,
             delete: prepare(format!("DELETE FROM {name} WHERE k = ?"))?,
         })
     }

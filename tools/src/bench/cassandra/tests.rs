@@ -3,11 +3,19 @@ use std::io::{self, Read, Write};
 
 use super::*;
 
+const APPLIED_COLUMN: &[u8] = b"\0\x09[applied]\0\x04";
+
 fn build_driver() -> CassandraDriver {
     CassandraDriver {
         nodes: vec!["a:1".to_owned(), "b:1".to_owned(), "c:1".to_owned()],
         table: Table { name: "t".to_owned() },
-        statements: Statements { select: b"S".into(), insert: b"I".into(), delete: b"D".into() },
+        statements: Statements {
+            select: b"S".into(),
+            insert: b"I".into(),
+            update_if_exists: b"U".into(),
+            delete: b"D".into(),
+        },
+        is_conditional: false,
     }
 }
 
@@ -18,6 +26,14 @@ fn build_frame(flags: u8, opcode: u8, body: &[u8]) -> Vec<u8> {
 fn build_result(numbers: &[i32], rest: &[u8]) -> Vec<u8> {
     let numbers = numbers.iter().flat_map(|number| number.to_be_bytes());
     build_frame(0, 8, &numbers.chain(rest.iter().copied()).collect::<Vec<_>>())
+}
+
+/// `column` is a name with its length, and a type.
+fn build_row_with_metadata(column: &[u8], cell: u8) -> Vec<u8> {
+    build_result(
+        &[2, 1, 1],
+        &[b"\0\x02ks\0\x02kv", column, b"\0\0\0\x01\0\0\0\x01", &[cell]].concat(),
+    )
 }
 
 fn build_error(code: i32) -> Vec<u8> {
@@ -76,6 +92,30 @@ fn requests_execute_their_statement_at_quorum_on_their_stream() {
 }
 
 #[test]
+fn conditional_write_executes_the_update_with_the_value_first() {
+    let mut driver = build_driver();
+    let mut out = Output::default();
+    for is_conditional in [true, false] {
+        driver.set_conditional(is_conditional);
+        driver.encode(&mut out, 7, b"key", WireRequest::Put { value: b"ab", context: &[] });
+    }
+    let expected = [
+        &b"\x04\0\0\x07\x0A\0\0\0\x15\0\x01U\0\x04\x03\0\x02\0\0\0\x02ab\0\0\0\x03key"[..],
+        b"\x04\0\0\x07\x0A\0\0\0\x15\0\x01I\0\x04\x03\0\x02\0\0\0\x03key\0\0\0\x02ab",
+    ];
+    assert_eq!(out.bytes, expected.concat());
+}
+
+#[test]
+fn transaction_that_is_not_applied_fails_as_key_absent() {
+    assert_outcome(&build_row_with_metadata(APPLIED_COLUMN, 1), Outcome::Stored);
+    assert_outcome(
+        &build_row_with_metadata(APPLIED_COLUMN, 0),
+        Outcome::Failed("key-absent".into()),
+    );
+}
+
+#[test]
 fn results_become_outcomes() {
     assert_outcome(&build_result(&[1], b""), Outcome::Stored);
     assert_outcome(&build_result(&[2, 5, 1, 1, 5], b"value"), Outcome::Value(b"value"));
@@ -122,6 +162,8 @@ fn unsupported_frame_ends_the_run() {
         ("event", build_frame(0, 0x0C, b"")),
         ("READY", build_frame(0, 2, b"")),
         ("rows with metadata", build_result(&[2, 1, 1, 0], b"")),
+        ("another column", build_row_with_metadata(b"\0\x01v\0\x04", 1)),
+        ("another type", build_row_with_metadata(b"\0\x09[applied]\0\x03", 1)),
         ("cell beyond its frame", build_result(&[2, 4, 1, 1, 6], b"value")),
     ] {
         let is_refused =
@@ -149,8 +191,14 @@ fn cluster_with_more_nodes_than_replicas_is_refused() {
 #[test]
 fn unknown_table_is_awaited_until_the_timeout() {
     let prepared = |id: u8| build_result(&[4], &[0, 1, id]);
-    let replies =
-        [build_error(0x2200), build_error(0), prepared(b'S'), prepared(b'I'), prepared(b'D')];
+    let replies = [
+        build_error(0x2200),
+        build_error(0),
+        prepared(b'S'),
+        prepared(b'I'),
+        prepared(b'U'),
+        prepared(b'D'),
+    ];
     let CassandraDriver { table, statements, .. } = build_driver();
     assert_eq!(
         table.prepare(&mut Script::new(&replies), Duration::from_secs(60)).unwrap(),

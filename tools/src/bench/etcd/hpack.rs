@@ -17,7 +17,7 @@ const HUFFMAN_STATUS_NAME: &[u8] = &[0x9A, 0xCA, 0xC8, 0xB2, 0x12, 0x34, 0xDA, 0
 /// for the server.
 #[derive(Default)]
 pub struct HeaderEncoder {
-    /// The server's dynamic table, oldest first. Six entries at most, so none is evicted.
+    /// The server's dynamic table, oldest first. Seven entries at most, so none is evicted.
     table: Vec<(&'static str, &'static str)>,
 }
 

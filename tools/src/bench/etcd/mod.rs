@@ -1,8 +1,9 @@
-//! The KV service of etcd (Range, Put, DeleteRange) over gRPC without TLS.
+//! The KV service of etcd (Range, Put, DeleteRange, Txn) over gRPC without TLS.
 //!
 //! Each request is one unary call on an HTTP/2 stream of its own, so replies arrive in any order.
 //! `protobuf` encodes the messages, `http2` tracks streams and flow control, `frame` and `hpack`
-//! are its wire formats. Reads are linearizable, the default of etcd.
+//! are its wire formats. Reads are linearizable, the default of etcd. A conditional write is
+//! a Txn that puts the value if the version of the key is above 0.
 //!
 //! Limits: only the HTTP/2 that a gRPC server sends is supported. Padding, priorities,
 //! CONTINUATION, server push and compressed messages abort the run.
@@ -26,12 +27,13 @@ use super::stream::Stream;
 #[derive(Clone)]
 pub struct EtcdDriver {
     members: Vec<String>,
+    is_conditional: bool,
 }
 
 impl EtcdDriver {
     /// `addrs` is a comma-separated list.
     pub fn new(addrs: &str) -> EtcdDriver {
-        EtcdDriver { members: addrs.split(',').map(str::to_owned).collect() }
+        EtcdDriver { members: addrs.split(',').map(str::to_owned).collect(), is_conditional: false }
     }
 }
 
@@ -78,6 +80,10 @@ impl Driver for EtcdDriver {
         Ok(stream)
     }
 
+    fn set_conditional(&mut self, is_conditional: bool) {
+        self.is_conditional = is_conditional;
+    }
+
     fn encode(
         &mut self,
         out: &mut Output<Http2State>,
@@ -87,11 +93,17 @@ impl Driver for EtcdDriver {
     ) {
         let (method, value) = match request {
             WireRequest::Get => (Method::Range, &[][..]),
+            WireRequest::Put { value, .. } if self.is_conditional => (Method::Txn, value),
             WireRequest::Put { value, .. } => (Method::Put, value),
             WireRequest::Delete => (Method::DeleteRange, &[][..]),
             WireRequest::Scan { .. } => unreachable!("`RunArgs::build_job` refuses scans"),
         };
-        out.state.start_call(&mut out.bytes, id, method, protobuf::encode_request(key, value));
+        out.state.start_call(
+            &mut out.bytes,
+            id,
+            method,
+            protobuf::encode_request(method, key, value),
+        );
     }
 
     fn finish_batch(&mut self, out: &mut Output<Http2State>) -> Result<(), BenchError> {

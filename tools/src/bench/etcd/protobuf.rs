@@ -1,16 +1,26 @@
 //! The messages of `etcdserverpb.KV`, with the length prefix of gRPC.
 
 use super::build_error;
-use crate::bench::driver::{BenchError, Outcome};
+use crate::bench::driver::{BenchError, KEY_ABSENT, Outcome};
 
 /// A flag for compression and a length of four bytes.
 const PREFIX_BYTES: usize = 5;
-/// Field numbers: `key` of all three requests, `PutRequest.value`, `RangeResponse.kvs` and
+/// Field numbers: `key` of the requests on one key, `PutRequest.value`, `RangeResponse.kvs` and
 /// `KeyValue.value`.
 const REQUEST_KEY: u8 = 1;
 const REQUEST_VALUE: u8 = 2;
 const RESPONSE_KVS: u8 = 2;
 const KV_VALUE: u8 = 5;
+/// Field numbers: `TxnRequest.compare` and `.success`, `RequestOp.request_put`, `Compare.key` and
+/// `TxnResponse.succeeded`.
+const TXN_COMPARE: u8 = 1;
+const TXN_SUCCESS: u8 = 2;
+const OP_PUT: u8 = 2;
+const COMPARE_KEY: u8 = 3;
+const TXN_SUCCEEDED: u8 = 2;
+/// The other fields of a `Compare`: `result` (1) is GREATER, and `version` (4) is 0. Its `target`
+/// is VERSION by default.
+const VERSION_ABOVE_ZERO: [u8; 4] = [1 << 3, 1, 4 << 3, 0];
 /// Wire types; the responses have no others.
 const VARINT: u8 = 0;
 const LENGTH_DELIMITED: u8 = 2;
@@ -20,6 +30,8 @@ pub enum Method {
     Range,
     Put,
     DeleteRange,
+    /// A Put on the condition that the key exists.
+    Txn,
 }
 
 impl Method {
@@ -28,17 +40,25 @@ impl Method {
             Method::Range => "/etcdserverpb.KV/Range",
             Method::Put => "/etcdserverpb.KV/Put",
             Method::DeleteRange => "/etcdserverpb.KV/DeleteRange",
+            Method::Txn => "/etcdserverpb.KV/Txn",
         }
     }
 }
 
-/// `value` is empty for all methods but Put.
-pub fn encode_request(key: &[u8], value: &[u8]) -> Vec<u8> {
+enum Field<'a> {
+    Number(u64),
+    Bytes(&'a [u8]),
+}
+
+/// `value` is empty for Range and DeleteRange.
+pub fn encode_request(method: Method, key: &[u8], value: &[u8]) -> Vec<u8> {
     let mut message = Vec::with_capacity(key.len() + value.len() + 32);
     message.resize(PREFIX_BYTES, 0);
-    write_field(&mut message, REQUEST_KEY, key);
-    if !value.is_empty() {
-        write_field(&mut message, REQUEST_VALUE, value);
+    match method {
+        Method::Range | Method::Put | Method::DeleteRange => {
+            write_key_and_value(&mut message, key, value)
+        }
+        Method::Txn => write_put_if_present(&mut message, key, value),
     }
     let length = (message.len() - PREFIX_BYTES) as u32;
     message[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
@@ -56,12 +76,35 @@ pub fn decode_response(method: Method, response: &[u8]) -> Result<Outcome<'_>, B
     };
     match method {
         Method::Put | Method::DeleteRange => Ok(Outcome::Stored),
-        Method::Range => Ok(match find_field(message, RESPONSE_KVS)? {
+        Method::Range => Ok(match find_bytes(message, RESPONSE_KVS)? {
             None => Outcome::Missing,
             // Protobuf omits an empty value.
-            Some(pair) => Outcome::Value(find_field(pair, KV_VALUE)?.unwrap_or_default()),
+            Some(pair) => Outcome::Value(find_bytes(pair, KV_VALUE)?.unwrap_or_default()),
         }),
+        Method::Txn => match find_field(message, TXN_SUCCEEDED)? {
+            None | Some(Field::Number(0)) => Ok(Outcome::Failed(KEY_ABSENT.into())),
+            Some(Field::Number(_)) => Ok(Outcome::Stored),
+            Some(Field::Bytes(_)) => Err(build_error("bytes in a protobuf field for a number")),
+        },
     }
+}
+
+fn write_key_and_value(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    write_field(out, REQUEST_KEY, key);
+    if !value.is_empty() {
+        write_field(out, REQUEST_VALUE, value);
+    }
+}
+
+fn write_put_if_present(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    let mut compare = VERSION_ABOVE_ZERO.to_vec();
+    write_field(&mut compare, COMPARE_KEY, key);
+    write_field(out, TXN_COMPARE, &compare);
+    let mut put = Vec::new();
+    write_key_and_value(&mut put, key, value);
+    let mut operation = Vec::new();
+    write_field(&mut operation, OP_PUT, &put);
+    write_field(out, TXN_SUCCESS, &operation);
 }
 
 fn write_field(out: &mut Vec<u8>, number: u8, bytes: &[u8]) {
@@ -75,21 +118,29 @@ fn write_field(out: &mut Vec<u8>, number: u8, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Returns the first length-delimited field with this number.
-fn find_field(mut message: &[u8], number: u8) -> Result<Option<&[u8]>, BenchError> {
+fn find_bytes(message: &[u8], number: u8) -> Result<Option<&[u8]>, BenchError> {
+    match find_field(message, number)? {
+        None => Ok(None),
+        Some(Field::Bytes(bytes)) => Ok(Some(bytes)),
+        Some(Field::Number(_)) => Err(build_error("a number in a protobuf field for bytes")),
+    }
+}
+
+/// Returns the first field with this number.
+fn find_field(mut message: &[u8], number: u8) -> Result<Option<Field<'_>>, BenchError> {
     let malformed = || build_error("a malformed protobuf message");
     while !message.is_empty() {
         let tag = read_varint(&mut message).ok_or_else(malformed)?;
         let varint = read_varint(&mut message).ok_or_else(malformed)?;
-        match (tag & 7) as u8 {
-            VARINT => {}
+        let field = match (tag & 7) as u8 {
+            VARINT => Field::Number(varint),
             LENGTH_DELIMITED => {
-                let bytes = message.split_off(..varint as usize).ok_or_else(malformed)?;
-                if tag >> 3 == u64::from(number) {
-                    return Ok(Some(bytes));
-                }
+                Field::Bytes(message.split_off(..varint as usize).ok_or_else(malformed)?)
             }
             _ => return Err(malformed()),
+        };
+        if tag >> 3 == u64::from(number) {
+            return Ok(Some(field));
         }
     }
     Ok(None)
@@ -117,9 +168,20 @@ mod tests {
 
     #[test]
     fn request_has_prefix_key_and_value() {
-        assert_eq!(encode_request(b"k", b""), b"\0\0\0\0\x03\x0A\x01k");
+        assert_eq!(encode_request(Method::Range, b"k", b""), b"\0\0\0\0\x03\x0A\x01k");
         assert!(
-            encode_request(b"k", &[7; 300]).starts_with(b"\0\0\0\x01\x32\x0A\x01k\x12\xAC\x02\x07")
+            encode_request(Method::Put, b"k", &[7; 300])
+                .starts_with(b"\0\0\0\x01\x32\x0A\x01k\x12\xAC\x02\x07")
+        );
+    }
+
+    #[test]
+    fn transaction_puts_if_the_version_is_above_zero() {
+        let compare = &b"\x0A\x07\x08\x01\x20\x00\x1A\x01k"[..];
+        let success = b"\x12\x08\x12\x06\x0A\x01k\x12\x01v";
+        assert_eq!(
+            encode_request(Method::Txn, b"k", b"v"),
+            add_prefix(&[compare, success].concat())
         );
     }
 
@@ -139,7 +201,10 @@ mod tests {
         for bad in [&b""[..], b"\x01\0\0\0\0", b"\0\0\0\0\x01", b"\0\0\0\0\0x"] {
             assert!(decode_response(Method::Put, bad).is_err(), "{bad:?}");
         }
-        for bad in [&b"\x12"[..], b"\x12\x05ab", b"\x0B\x00", b"\x12\x01\x2A", &[0xFF; 12]] {
+        assert!(decode_response(Method::Txn, &add_prefix(b"\x12\x00")).is_err());
+        for bad in
+            [&b"\x12"[..], b"\x10\x01", b"\x12\x05ab", b"\x0B\x00", b"\x12\x01\x2A", &[0xFF; 12]]
+        {
             assert!(decode_response(Method::Range, &add_prefix(bad)).is_err(), "{bad:?}");
         }
     }

@@ -97,6 +97,22 @@ fn interleaved_replies_complete_at_their_trailers() {
 }
 
 #[test]
+fn conditional_write_is_a_transaction_that_fails_without_its_key() {
+    for (response, outcome) in [
+        (&b"\0\0\0\0\x0A\x0A\x02\x18\x07\x10\x01\x1A\x02\x12\x00"[..], "0 Stored"),
+        (b"\0\0\0\0\x04\x0A\x02\x18\x07", "0 Failed(\"key-absent\")"),
+    ] {
+        let mut client = Client::start(&[]);
+        client.driver.set_conditional(true);
+        let put = WireRequest::Put { value: b"v", context: &[] };
+        client.driver.encode(&mut client.out, 0, b"k", put);
+        assert!(String::from_utf8_lossy(&client.send()).contains("/etcdserverpb.KV/Txn"));
+        let reply = [build_frame(DATA, 0, 1, response), build_trailers(1, "0")].concat();
+        assert_eq!(client.receive(&reply).unwrap(), outcome);
+    }
+}
+
+#[test]
 fn error_status_or_reset_fails_the_request_once() {
     let reset = build_frame(RST_STREAM, 0, 1, &[0; 4]);
     for (reply, kind) in [
