@@ -8,15 +8,16 @@
     perf/peers/run.py redis [DIR]    one node: bare io_uring responder, Redis; memcached and Garnet if on PATH
     perf/peers/run.py etcd [DIR]     three nodes: etcd, Redis with a replica and WAIT
     perf/peers/run.py ycsb [DIR]     three nodes: YCSB A and B beside Cassandra; about 8 minutes
+    perf/peers/run.py ordered [DIR]  three nodes: ordered and conditional writes beside Cassandra and etcd; 7 minutes
     perf/peers/run.py resp [DIR]     one node: GET over RESP beside Valkey
 
 DIR (target/release) has coronetd and coronet. The peers are installed into target/peers by micromamba;
 Cassandra also needs mvn and Java 17. The report is printed and replaces perf/results/peers-MODE.md.
 A failed request or a miss ends the run with exit code 1; a missed aim does not.
 
-Environment variables: ROUNDS (1; 3 for the last four modes), TIME_FACTOR (1; multiplies warm-up and measurement),
-CACHE_MIB (32; per node, with ten times as much data; for `sustained` 6, with twenty times as much),
-SETTLE_LIMIT (3m; for each of 3 attempts to settle a store in `sustained`), JIT_SECONDS (120; most additional warm-up per start of
+Environment variables: ROUNDS (1; 3 for the last five modes), TIME_FACTOR (1; multiplies warm-up and measurement),
+KEYS (20000; for `ordered`), CACHE_MIB (32; per node, with ten times as much data; for `sustained` 6, with twenty times as much),
+SETTLE_LIMIT (3m; for each of 3 attempts to settle a store in `sustained`), JIT_SECONDS (120, for `ordered` 180; most additional warm-up per start of
 Cassandra), EXAMPLES (a directory with bare_responder and bare_replica; without it and DIR/examples, cargo
 builds them), SCRATCH (/var/tmp; a directory on the disk to measure), SERVER_CPU (0), LOAD_CPU (1),
 PORT (17000; up to PORT + 22 are used).
@@ -34,6 +35,7 @@ REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(REPOSITORY / "perf"))
 import install
 import machine
+import ordered
 import servers
 import stores
 import sustained
@@ -210,6 +212,7 @@ COMPARISONS = {
     "sustained": sustained.compare,
     "kvrocks": sustained.compare,
     "ycsb": ycsb.compare,
+    "ordered": ordered.compare,
     **dict.fromkeys(MODES, compare_with_aims),
     **dict.fromkeys(stores.MODES, stores.compare),
 }

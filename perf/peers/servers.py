@@ -139,14 +139,18 @@ def is_listening(port):
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
+def has_succeeded(program: pathlib.Path, arguments: str) -> bool:
+    return subprocess.run([program, *arguments.split()], capture_output=True).returncode == 0
+
+
 def start_coronet(server, build, nodes=1, environment=None):
     server.spawn(build / "coronetd", f"dev --nodes {nodes} --data-dir data --port {PORT}", PORT, environment)
     server.options = "--durability durable"
     if nodes == 1:
         return
     for port in PORTS:
-        probe = [build / "coronet", *f"--addr 127.0.0.1:{port} put probe{port} x --w all --strict".split()]
-        server.wait_until(lambda: subprocess.run(probe, capture_output=True).returncode == 0, "the nodes did not meet")
+        probe = f"--addr 127.0.0.1:{port} put probe{port} x --w all --strict"
+        server.wait_until(lambda: has_succeeded(build / "coronet", probe), "the nodes did not meet")
     parent = server.pids[0]
     server.pids = pathlib.Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
     server.load_options = "--durability durable --strict --w all"
