@@ -1,5 +1,5 @@
-// Checks a history of run.py with Porcupine: each key is a register with compare-and-swap, or a
-// number of Redis.
+// Checks a history of run.py with Porcupine: each key is a register with writes and
+// compare-and-swap, or a number of Redis.
 package main
 
 import (
@@ -22,34 +22,58 @@ const ended = "(end)"
 type operation struct {
 	Client                 int
 	Key, Outcome           string
+	Request                string // not for Redis
 	Name, Command          string // only for Redis
 	Expected, Value, Found string
 	Start, End             int64
 }
 
-func step(state, input, _ any) (bool, any) {
-	op := input.(operation)
-	if op.Command != "" {
-		return stepCommand(state.(string), op)
-	}
-	switch op.Outcome {
-	case "read":
-		return state == op.Found, state
-	case "applied":
-		return state == op.Expected, op.Value
-	case "failed":
-		return state == op.Found && state != op.Expected, state
-	case "unknown":
-		// If it never takes effect, it goes after the end. Allowing it anywhere would double
+type register struct {
+	value string
+	// Deletions without a condition that are in doubt, have begun, and have not taken effect. One
+	// takes effect when an operation needs it; as an operation, each would double the search.
+	deletions int
+}
+
+func (op operation) isBlind() bool { return op.Request == "write" }
+
+func (op operation) isOpenDeletion() bool {
+	return op.isBlind() && op.Outcome == "unknown" && op.Value == ""
+}
+
+func step(before, input, _ any) (bool, any) {
+	state, op := before.(register), input.(operation)
+	isLegal := true
+	switch {
+	case op.Command != "":
+		isLegal, state.value = stepCommand(state.value, op)
+	case op.Outcome == ended:
+		state = register{value: ended}
+	case state.value == ended:
+		// A write that never takes effect goes after the end. Allowing it anywhere would double
 		// the search with each such write.
-		if state == ended {
-			return true, state
-		}
-		return state == op.Expected, op.Value
-	case ended:
-		return true, ended
+		isLegal = op.Outcome == "unknown"
+	case op.isOpenDeletion():
+		state.deletions++
+	case op.Outcome == "read":
+		isLegal = state.show(op.Found)
+	case op.Outcome == "failed":
+		isLegal = state.show(op.Found) && op.Found != op.Expected
+	case op.Outcome == "applied" || op.Outcome == "unknown":
+		isLegal = op.isBlind() || state.show(op.Expected)
+		state.value = op.Value
+	default:
+		panic("unknown outcome " + op.Outcome)
 	}
-	panic("unknown outcome " + op.Outcome)
+	return isLegal, state
+}
+
+// Returns whether the register can have the value now.
+func (state *register) show(value string) bool {
+	if value == "" && state.value != "" && state.deletions > 0 {
+		*state = register{deletions: state.deletions - 1}
+	}
+	return state.value == value
 }
 
 func splitByKey(history []porcupine.Operation) (parts [][]porcupine.Operation) {
@@ -69,21 +93,31 @@ func splitByKey(history []porcupine.Operation) (parts [][]porcupine.Operation) {
 // Reads JSON lines from standard input, and prints Ok, Illegal or Unknown. Draws an illegal
 // history in the file that the argument names.
 func main() {
-	var history []porcupine.Operation
+	var operations []operation
+	seen := map[string]bool{}
 	for input := json.NewDecoder(os.Stdin); input.More(); {
 		var op operation
 		if err := input.Decode(&op); err != nil {
 			log.Fatal(err)
 		}
-		if op.Outcome == "unknown" {
+		seen[op.Found], seen[op.Expected] = true, true
+		operations = append(operations, op)
+	}
+	var history []porcupine.Operation
+	for _, op := range operations {
+		switch {
+		case op.Outcome == "refused":
+			continue // If a refused write takes effect, nothing explains its value.
+		case op.isOpenDeletion():
+			op.End = op.Start
+		case op.Outcome == "unknown" && op.Command == "" && op.Value != "" && !seen[op.Value]:
+			continue // A value that no client has seen explains no reply.
+		case op.Outcome == "unknown":
 			op.End = math.MaxInt64
 		}
-		// If a refused write takes effect, nothing explains its value.
-		if op.Outcome != "refused" {
-			history = append(history, porcupine.Operation{ClientId: op.Client, Input: op, Call: op.Start, Return: op.End})
-		}
+		history = append(history, porcupine.Operation{ClientId: op.Client, Input: op, Call: op.Start, Return: op.End})
 	}
-	model := porcupine.Model{Partition: splitByKey, Init: func() any { return "" }, Step: step}
+	model := porcupine.Model{Partition: splitByKey, Init: func() any { return register{} }, Step: step}
 	result, info := porcupine.CheckOperationsVerbose(model, history, checkTimeout)
 	if result == porcupine.Illegal {
 		if err := porcupine.VisualizePath(model, info, os.Args[1]); err != nil {

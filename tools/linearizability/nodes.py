@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import subprocess
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -30,8 +31,13 @@ async def wait_until(what: str, is_reached: Callable[[], Awaitable[bool]]) -> No
 
 
 class Nodes:
-    def __init__(self, programs: Path, directory: Path, first_port: int) -> None:
+    def __init__(self, programs: Path, first_programs: Path, directory: Path, first_port: int) -> None:
+        """A node runs `first_programs` until its upgrade."""
         self._programs = programs
+        self._first_programs = first_programs
+        self._upgraded: set[int] = set()
+        self._seeds: dict[int, int] = {}
+        """The node through which a node has joined."""
         self._directory = directory
         self._first_port = first_port
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
@@ -50,7 +56,7 @@ class Nodes:
         self._proxies.append(await asyncio.start_server(partial(self._forward, node), HOST, self.port(node, PROXY)))
         await self.start(node)
 
-    async def start(self, node: int) -> None:
+    async def start(self, node: int, replaced_id: str | None = None) -> None:
         settings = {
             "LISTEN_PEERS": self.address(node, PEERS),
             "LISTEN_HTTP": self.address(node, HTTP),
@@ -58,19 +64,53 @@ class Nodes:
             "CLUSTER_ADVERTISE_ADDRESS": self.address(node, PROXY),
             "PARTITIONS": "16",
         }
-        if node < INITIAL_NODES:
+        if node < INITIAL_NODES and node not in self._seeds:
             settings["CLUSTER_INITIAL_NODES"] = ",".join(self.address(peer, PROXY) for peer in range(INITIAL_NODES))
         else:
-            settings["CLUSTER_JOIN"] = self.address(0)
+            settings["CLUSTER_JOIN"] = self.address(self._seeds.get(node, 0))
+        if replaced_id:
+            settings["CLUSTER_REPLACE"] = replaced_id
+        programs = self._programs if node in self._upgraded else self._first_programs
         environment = ENVIRONMENT | {f"CORONET_{name}": value for name, value in settings.items()}
         cpus = sorted(os.sched_getaffinity(0))
-        command = ["taskset", "-c", str(cpus[node % len(cpus)]), str(self._programs / "coronetd"), "dev"]
+        command = ["taskset", "-c", str(cpus[node % len(cpus)]), str(programs / "coronetd"), "dev"]
         command += ["--cores", "1", "--port", str(self.port(node, CLIENTS)), "--data-dir", f"node-{node}"]
         with (self._directory / f"node-{node}.log").open("ab") as log:
             self._processes[node] = subprocess.Popen(
                 command, cwd=self._directory, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
         await wait_until(f"node {node} responds", partial(self._learn_id, node))
+
+    async def replace_disk(self, node: int) -> None:
+        """Returns after the rebuild, so that only one replica at a time lacks its data."""
+        await self.wait_for_health()
+        self.kill(node)
+        shutil.rmtree(self._directory / f"node-{node}")
+        self._seeds[node] = max(self._processes)
+        await self.start(node, next(f"{id:032x}" for id, number in self._numbers.items() if number == node))
+        await self.wait_for_health()
+
+    async def upgrade(self, node: int) -> None:
+        await self.wait_for_health()
+        process = self._processes.pop(node)
+        process.terminate()
+        try:
+            await asyncio.to_thread(process.wait, WAIT_SECONDS)
+        finally:
+            process.kill()
+        self._upgraded.add(node)
+        await self.start(node)
+        await self.wait_for_health()
+
+    async def wait_for_health(self) -> None:
+        await self.repeat_command("status")
+
+    async def repeat_command(self, *words: str) -> None:
+        async def has_succeeded() -> bool:
+            self.check_running()
+            return (await self.run_command(*words)).returncode == 0
+
+        await wait_until(f"`coronet {' '.join(words)}` succeeds", has_succeeded)
 
     async def _learn_id(self, node: int) -> bool:
         self.check_running()

@@ -22,6 +22,52 @@ SET_COMMANDS = ["SCARD", "SCARD", "TTL", "SADD", "SADD", "SREM", "DEL", "EXPIRE"
 READS = ("GET", "SCARD", "TTL")
 REFUSALS = ("-NOREPLICAS", "-BUSY")
 
+type Outcome = Literal["read", "applied", "unknown", "refused"]
+
+
+@dataclass
+class Reply:
+    outcome: Outcome = "refused"
+    found: str | None = None
+    error: str = ""
+
+
+class RedisClient:
+    def __init__(self, addresses: list[tuple[str, int]], first: int) -> None:
+        self._addresses = addresses
+        self._node = first % len(addresses)
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+
+    async def send(self, words: list[str]) -> Reply:
+        reply = Reply()
+        try:
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                await self._exchange(words, reply)
+        except (OSError, asyncio.IncompleteReadError) as error:
+            reply.error = repr(error)
+            if self._streams:
+                self._streams[1].close()
+            self._streams = None
+            self._node = (self._node + 1) % len(self._addresses)
+        return reply
+
+    async def _exchange(self, words: list[str], reply: Reply) -> None:
+        address = self._addresses[self._node]
+        reader, writer = self._streams = self._streams or await asyncio.open_connection(*address)
+        is_read = words[0] in READS
+        reply.outcome = "refused" if is_read else "unknown"
+        writer.write(f"{' '.join(words)}\r\n".encode())
+        line = (await reader.readuntil(b"\r\n")).decode().strip()
+        if line.startswith("-"):
+            reply.error = line
+            reply.outcome = "refused" if line.startswith(REFUSALS) else reply.outcome
+            return
+        if not line.startswith("$"):
+            reply.found = line[1:]
+        elif line != "$-1":
+            reply.found = (await reader.readuntil(b"\r\n")).decode().strip()
+        reply.outcome = "read" if is_read else "applied"
+
 
 @dataclass
 class Command:
@@ -34,7 +80,7 @@ class Command:
     start: int
     value: str = ""
     end: int = 0
-    outcome: Literal["read", "applied", "unknown", "refused"] = "refused"
+    outcome: Outcome = "refused"
     found: str = ""
     error: str = ""
 
@@ -58,13 +104,11 @@ def list_commands(key: str) -> list[str]:
 
 
 class RedisWorker:
-    def __init__(self, number: int, addresses: list[tuple[str, int]], names: Names) -> None:
+    def __init__(self, number: int, client: RedisClient, names: Names) -> None:
         self.history: list[Command] = []
         self._number = number
-        self._addresses = addresses
-        self._node = number % len(addresses)
+        self._client = client
         self._names = names
-        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     async def run(self, stop: asyncio.Event) -> None:
         while not stop.is_set():
@@ -85,15 +129,8 @@ class RedisWorker:
             # Increments reach no other value that is set.
             op.value = f"{self._number + 1}{len(self.history):07}0000"
         arguments = {"SET": [op.value], "SADD": ["m"], "SREM": ["m"], "EXPIRE": [LIFETIME]}.get(command, [])
-        try:
-            async with asyncio.timeout(TIMEOUT_SECONDS):
-                await self._send(op, " ".join([command, name, *arguments]))
-        except (OSError, asyncio.IncompleteReadError) as error:
-            op.error = repr(error)
-            if self._streams:
-                self._streams[1].close()
-            self._streams = None
-            self._node = (self._node + 1) % len(self._addresses)
+        reply = await self._client.send([command, name, *arguments])
+        op.outcome, op.found, op.error = reply.outcome, reply.found or "", reply.error
         op.end = monotonic_ns()
         self.history.append(op)
         if op.outcome == "unknown":
@@ -101,20 +138,3 @@ class RedisWorker:
         if op.error:
             await asyncio.sleep(0.1)
         return not op.error
-
-    async def _send(self, op: Command, line: str) -> None:
-        address = self._addresses[self._node]
-        reader, writer = self._streams = self._streams or await asyncio.open_connection(*address)
-        is_read = op.command in READS
-        op.outcome = "refused" if is_read else "unknown"
-        writer.write(f"{line}\r\n".encode())
-        reply = (await reader.readuntil(b"\r\n")).decode().strip()
-        if reply.startswith("-"):
-            op.error = reply
-            op.outcome = "refused" if reply.startswith(REFUSALS) else op.outcome
-            return
-        if not reply.startswith("$"):
-            op.found = reply[1:]
-        elif reply != "$-1":
-            op.found = (await reader.readuntil(b"\r\n")).decode().strip()
-        op.outcome = "read" if is_read else "applied"
