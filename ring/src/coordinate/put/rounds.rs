@@ -10,7 +10,9 @@ use crate::causality::merge::merge_all;
 use crate::causality::second_step::FirstStep;
 use crate::coordinate::Effect;
 use crate::ids::NodeId;
-use crate::rpc::{AppliedWrite, Call, ClientWrite, OwnedNote, Preface, Reply, WriteResult};
+use crate::rpc::{
+    AppliedWrite, Call, ClientWrite, OwnedNote, Preface, ReplicaError, Reply, WriteResult,
+};
 
 /// The objects of a second step must fit into one message between nodes.
 const MAX_STEP_BYTES: usize = 256 << 20;
@@ -168,8 +170,29 @@ impl PutCoordinator {
         reply: &mut Reply,
         effects: &mut Vec<Effect>,
     ) -> bool {
+        let has_one_attempt = self.applied.is_none() && !self.has_token();
         let slot = &mut self.slots[at];
         match reply {
+            Reply::Copy(_) | Reply::Digest(_) | Reply::Refused(_)
+                if let Some(held) = slot.held_refusal =>
+            {
+                // The node has answered both, and applied nothing.
+                (slot.read, slot.held_refusal) = (ReadState::Answered, None);
+                if !matches!(reply, Reply::Refused(_)) {
+                    *reply = Reply::Refused(held);
+                }
+                return false;
+            }
+            // Without a token, no other node may get a write that this one may still apply.
+            Reply::Refused(error)
+                if has_one_attempt
+                    && slot.is_reading()
+                    && slot.state.is_pending()
+                    && !error.is_final()
+                    && *error != ReplicaError::MissingBase =>
+            {
+                slot.held_refusal = Some(*error);
+            }
             Reply::Report(object) => {
                 let is_needed = matches!(self.round, Round::FirstStep | Round::BeforeSpread)
                     && !self.phase.has_replied();

@@ -82,6 +82,8 @@ pub(super) struct ReplicaSlot {
     /// Requests to the assigned node without their last response; several after a retried apply.
     unanswered: u32,
     pub read: ReadState,
+    /// The node has refused either the read or the write that followed it. Its other response tells which.
+    pub held_refusal: Option<ReplicaError>,
     /// The replica belongs to the set that serves reads.
     is_serving: bool,
     /// The replica belongs to the second set of a moving partition.
@@ -165,6 +167,7 @@ impl WriteSlots {
             successor: None,
             unanswered: 0,
             read: ReadState::Unsent,
+            held_refusal: None,
             is_serving,
             is_moving: replicas.is_moving(replica.node),
             is_filled,
@@ -321,6 +324,7 @@ impl WriteSlots {
         slot.successor = None;
         slot.unanswered = 0;
         slot.read = ReadState::Unsent;
+        slot.held_refusal = None;
         let is_sloppy = self.mode == QuorumMode::Sloppy || seeded(Bug::StrictCountsFallbacks);
         if is_sloppy && !self.fallbacks.is_empty() {
             mark(Mark::FallbackWrites);
