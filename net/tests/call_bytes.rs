@@ -8,6 +8,7 @@ use coronet_net::peer::record::{Record, RecordAction};
 use coronet_net::peer::{PeerMessage, SettingsDigest, identify_reply};
 use coronet_ring::bytes::Reader;
 use coronet_ring::causality::repetition::{Repetition, toggle_binding};
+use coronet_ring::causality::replacement::Base;
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
 use coronet_ring::collection::collected::CollectedDots;
@@ -25,7 +26,9 @@ use coronet_ring::rpc::listing::{Chunk, ChunkLimit, KeySummary, LeafKeysPage, Pa
 use coronet_ring::rpc::operation::{Operation, PlainRules, Terms, Verdict, Write};
 use coronet_ring::rpc::register::{Content, Register};
 use coronet_ring::rpc::repair_log::LogPosition;
-use coronet_ring::rpc::step::{HandoverRequest, Promise, RegisterPage, Step};
+use coronet_ring::rpc::step::{
+    EncodedStep, Extent, HandoverRequest, Promise, RegisterPage, Step, Wish,
+};
 use coronet_ring::rpc::sums::{LogPage, SumsRequest, SumsSnapshot};
 use coronet_ring::rpc::{
     Advertisement, AppliedWrite, Call, CallKind, ClientWrite, Coordinated, Durability, Note,
@@ -256,15 +259,26 @@ fn messages_of_repair_have_fixed_bytes() {
 #[test]
 fn messages_of_rounds_have_fixed_bytes() {
     use CallKind::{Forward, Prepare, Store};
-    for (name, wants_head) in [("prepare", false), ("prepare.head", true)] {
-        let prepare = Step::Prepare { ballot: 7, key: "other".into(), wants_head };
-        pin_call(name, Prepare, Call::Step(prepare));
+    for (name, wants_head, known) in
+        [("prepare", false, None), ("prepare.head", true, None), ("prepare.known", false, Some(8))]
+    {
+        pin_call(
+            name,
+            Prepare,
+            Call::Step(EncodedStep::prepare(7, b"other", Wish { wants_head, known })),
+        );
     }
-    let accept = Step::Store { register: build_proposal(), object: None };
-    pin_call("store.accept", Store, Call::Step(accept));
-    let register = build_register(Content::Committed);
-    let commit = Step::Store { register, object: Some("object".into()) };
-    pin_call("store.commit", Store, Call::Step(commit));
+    pin_call("store.accept", Store, Call::Step(EncodedStep::store(&build_proposal(), None, None)));
+    for (name, base) in [
+        ("store.commit", None),
+        ("store.commit.base", Some(Base { head: 8, sum: None })),
+        ("store.commit.sum", Some(Base { head: 8, sum: Some(9) })),
+    ] {
+        let commit = EncodedStep::store(&build_register(Content::Committed), Some(b"object"), base);
+        assert!(matches!(commit.decode(), Step::Store { base: read, .. } if read == base));
+        assert_eq!(EncodedStep::from(commit.decode()), commit);
+        pin_call(name, Store, Call::Step(commit));
+    }
     for (name, operation) in list_operations() {
         let name = format!("forward.{name}");
         let mut delta = [&[0; 12][..], &[3]].concat();
@@ -283,8 +297,12 @@ fn messages_of_rounds_have_fixed_bytes() {
 
     pin_reply("promise", Prepare, Reply::Promise(build_promise(false)));
     pin_reply("promise.unsteady", Prepare, Reply::Promise(build_promise(true)));
-    let head = Promise { is_head: true, ..build_promise(true) };
-    pin_reply("promise.head", Prepare, Reply::Promise(head));
+    for (name, hash) in [("promise.head", None), ("promise.hash", Some(8))] {
+        let head = Promise { extent: Extent::Head { hash }, ..build_promise(true) };
+        pin_reply(name, Prepare, Reply::Promise(head));
+    }
+    let same = Promise { extent: Extent::Same, ..build_promise(false) };
+    pin_reply("promise.same", Prepare, Reply::Promise(same));
     [Prepare, Store].into_iter().for_each(|kind| pin_reply("outbid", kind, Reply::Outbid(7)));
     let acks = AckSummary { acknowledgments: 3, racks: 2, ..AckSummary::default() };
     for (name, verdict) in list_verdicts() {

@@ -5,6 +5,7 @@
 //! reads it. Messages arrive in any order or never, and one replica may lose its disk and be rebuilt.
 //! Any proposer may commit early, after its own accept alone. A round may have a rider: a second
 //! operation, which arrives at any time before the first promise.
+//! Another replica may confirm the copy in the proposer's own promise instead of showing its own.
 //! Moves, collection and repeated writes are left to the simulator.
 
 use stateright::{Checker, Model, Property};
@@ -24,6 +25,7 @@ enum Flaw {
     EarlyCommitOutlastsRebuild,
     RiderSeesOldObject,
     RiderJoinsLate,
+    AnyCopyConfirmed,
 }
 
 /// A set of values: bit n is that of the proposer with ballot n, and bit 0 that of the rider.
@@ -115,7 +117,11 @@ impl Protocol {
         match &mut state.proposers[proposer] {
             Phase::Prepare(promises) if ballot > replica.promised => {
                 (at == proposer || promises[proposer].is_some()).then_some(())?;
-                promises[at] = Some((replica.register, replica.copies[usize::from(key)]));
+                let copy = replica.copies[usize::from(key)];
+                let known = promises[proposer].map(|(_, own)| own);
+                let confirmed =
+                    known.filter(|own| *own == copy || self.has(Flaw::AnyCopyConfirmed));
+                promises[at] = Some((replica.register, confirmed.unwrap_or(copy)));
             }
             Phase::Accept(object, done) if may_store && *done >> at & 1 == 0 => {
                 replica.register = Register { ballot, content: Content::Proposed(*object), key };
@@ -330,6 +336,7 @@ fn each_rule_is_needed() {
         EarlyCommitOutlastsRebuild,
         RiderSeesOldObject,
         RiderJoinsLate,
+        AnyCopyConfirmed,
     ] {
         assert!(find_counterexample(Some(flaw)).is_some(), "{flaw:?}");
     }

@@ -7,7 +7,7 @@ use coronet_ring::consensus::{Action, Ballots, Condition, ConditionalWrite, Prop
 use coronet_ring::coordinate::Effect;
 use coronet_ring::quorum::{Peer, ReplicaSet};
 use coronet_ring::rpc::operation::{Operation, Terms, Write};
-use coronet_ring::rpc::step::{Promise, Step};
+use coronet_ring::rpc::step::{Extent, Promise, Step};
 use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Actor, Cycle, Dot, Hlc, NodeId, ObjectRef};
 
@@ -33,20 +33,21 @@ fn propose_put(spares_unseen: bool) -> (Vec<String>, usize) {
     let mut effects = Vec::new();
     proposer.take_turn(world, &mut effects);
     for prepares in 0..3 {
-        let is_head = match std::mem::take(&mut effects).remove(0) {
-            Effect::Send { request: Call::Step(Step::Prepare { wants_head, .. }), .. } => {
-                wants_head
-            }
-            Effect::Send { request: Call::Step(Step::Store { register, .. }), .. } => {
-                let object = ObjectRef::decode(register.find_proposal().unwrap().0).unwrap();
+        let Some(Effect::Send { request: Call::Step(step), .. }) = effects.pop() else {
+            panic!("no step")
+        };
+        let is_head = match step.decode() {
+            Step::Prepare { wish, .. } => wish.wants_head,
+            Step::Store { register, .. } => {
+                let object = ObjectRef::decode(register.find_proposal().unwrap()).unwrap();
                 let values = object.values().map(|it| String::from_utf8_lossy(it.value).into());
                 return (values.collect(), prepares);
             }
-            other => panic!("{other:?}"),
         };
         for from in [0, 1].map(NodeId) {
             let copy = if is_head { cut_head(&old) } else { Some(old.clone()) };
-            let promise = Promise { copy, is_head, wall_micros: 1000, ..Promise::default() };
+            let extent = if is_head { Extent::Head { hash: None } } else { Extent::Whole };
+            let promise = Promise { copy, extent, wall_micros: 1000, ..Promise::default() };
             proposer.on_response(from, Some(Reply::Promise(promise)), world, &mut effects);
         }
     }

@@ -4,7 +4,8 @@ use super::keyspace_tree::KeyspaceSetup;
 use super::{Engine, EngineInner, FloorChange, KeyspaceTree, MemtableSet, open};
 use crate::compaction::PolicySource;
 use crate::env::Env;
-use crate::read::{CachedRead, Scan, ScanOptions, ScanRange};
+use crate::prefetch::ValuePart;
+use crate::read::{CachedRead, PrefetchedGroup, Scan, ScanOptions, ScanRange};
 use crate::signal::Commit;
 use crate::stats::EngineStats;
 use crate::sums::{GroupSums, Sums, add_slots};
@@ -191,6 +192,16 @@ impl<E: Env> Keyspace<E> {
         F: FnOnce(Option<&[u8]>) -> R,
     {
         self.tree.get_cached(key, Seq(u64::MAX), f)
+    }
+
+    /// See [`Engine::prefetch_ends`].
+    pub fn prefetch_ends(&self, keys: &[&[u8]]) -> PrefetchedGroup {
+        self.tree.prefetch_keys(keys, ValuePart::Ends)
+    }
+
+    /// See [`Engine::prefetch_next`].
+    pub fn prefetch_next(&self, group: &PrefetchedGroup, n: usize) {
+        self.tree.prefetch_next_row(group, n);
     }
 
     /// Leaves the point reads of `repeat` out of the statistics, because they have counted before.

@@ -136,6 +136,10 @@ impl<E: Env> Engine<E> {
                 self.write_to(std::slice::from_ref(&self.default_tree), batch, sync_mode)
             }
             [id] => self.write_to(&[self.inner.tree(*id)?], batch, sync_mode),
+            [first, second] => {
+                let trees = [self.inner.tree(*first)?, self.inner.tree(*second)?];
+                self.write_to(&trees, batch, sync_mode)
+            }
             ids => {
                 let trees: Result<Vec<_>> = ids.iter().map(|id| self.inner.tree(*id)).collect();
                 self.write_to(&trees?, batch, sync_mode)

@@ -5,7 +5,7 @@ use coronet_ring::leaves::LeafSet;
 use coronet_ring::region::message::RelayRequest;
 use coronet_ring::rpc::inventory::InventoryRequest;
 use coronet_ring::rpc::listing::{ChunkLimit, KnownKeys};
-use coronet_ring::rpc::step::{HandoverRequest, Step};
+use coronet_ring::rpc::step::HandoverRequest;
 use coronet_ring::rpc::{Call, ClientWrite, Durability, MAX_MONOTONIC_INLINE_BYTES};
 use coronet_ring::{Actor, Cycle, Dot, NodeId};
 
@@ -119,17 +119,12 @@ pub(super) fn write_call(call: &Call, into: &mut Vec<u8>) -> u8 {
         Call::Inventory(InventoryRequest::Garbage(cycle)) => {
             write_as_cursor(disguise::GARBAGE, into, |into| into.extend(cycle.0.to_le_bytes()))
         }
-        Call::Step(step) => {
-            let tag = match step {
-                Step::Prepare { .. } => disguise::TAG_PREPARE,
-                Step::Store { .. } => disguise::TAG_STORE,
-            };
-            write_as_delta(tag, step.estimate_bytes(), into, |into| step.write(into))
-        }
+        Call::Step(step) => disguise::write_step(step.as_bytes(), into),
         Call::Forward(operation) => {
             let bytes = operation.estimate_bytes();
             let Some(write) = &operation.write else {
-                return write_as_delta(disguise::TAG_FORWARD, bytes, into, |into| {
+                return write_as_delta(bytes, into, |into| {
+                    into.push(disguise::TAG_FORWARD);
                     operation.encode(into)
                 });
             };

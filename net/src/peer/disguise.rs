@@ -12,7 +12,7 @@ use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::quorum::AckSummary;
 use coronet_ring::rpc::inventory::{GarbagePlaces, InventoryRequest, Totals, TotalsRequest};
 use coronet_ring::rpc::operation::Operation;
-use coronet_ring::rpc::step::{HandoverRequest, Promise, RegisterPage, Step};
+use coronet_ring::rpc::step::{EncodedStep, HandoverRequest, Promise, RegisterPage, Step};
 use coronet_ring::rpc::sums::{LogPage, SumsRequest, SumsSnapshot};
 use coronet_ring::rpc::{Call, CallKind, MAX_MONOTONIC_INLINE_BYTES, ReplicaError, Reply};
 
@@ -27,10 +27,8 @@ pub(super) const COLLECTED: &[u8] = b"collected dots:\0";
 pub(super) const TOTALS: &[u8] = b"inventory of totals:\0";
 pub(super) const GARBAGE: &[u8] = b"inventory of garbage:\0";
 
-/// Digest and length of an object of 0 bytes, which no delta has. One of the tags follows.
+/// Digest and length of an object of 0 bytes, which no delta has. A step follows, or this tag.
 const NO_DELTA: [u8; 12] = [0; 12];
-pub(super) const TAG_PREPARE: u8 = 1;
-pub(super) const TAG_STORE: u8 = 2;
 pub(super) const TAG_FORWARD: u8 = 3;
 
 /// With [`MAX_MONOTONIC_INLINE_BYTES`], a size limit that marks a read as monotonic.
@@ -51,18 +49,30 @@ pub(super) fn write_as_cursor(
 
 /// The merge is durable and has no hint.
 pub(super) fn write_as_delta(
-    tag: u8,
     expected_bytes: usize,
     into: &mut Vec<u8>,
     write: impl FnOnce(&mut Vec<u8>),
 ) -> u8 {
     write_sized(expected_bytes, into, |into| {
         into.extend_from_slice(&NO_DELTA);
-        into.push(tag);
         write(into);
     });
     into.extend_from_slice(&[0, 0]);
     kinds::REQUEST_MERGE_DELTA
+}
+
+pub(super) fn write_step(step: &[u8], into: &mut Vec<u8>) -> u8 {
+    write_as_delta(NO_DELTA.len() + step.len(), into, |into| into.extend_from_slice(step))
+}
+
+/// The bytes of the step that a delta disguises.
+#[inline]
+pub(super) fn find_step(delta: &[u8]) -> Option<&[u8]> {
+    delta.strip_prefix(&NO_DELTA).filter(|bytes| Step::has_tag(bytes))
+}
+
+pub(super) fn identify_step(step: &[u8]) -> Call {
+    EncodedStep::copy_from(step).map_or(Call::Unknown, Call::Step)
 }
 
 /// The page has a cursor, but neither entries nor objects.
@@ -99,17 +109,12 @@ pub(super) fn identify_read(max_inline_bytes: u32) -> Call {
 
 /// `None` if the delta is one.
 pub(super) fn find_in_delta(delta: &[u8]) -> Option<Call> {
-    let (&tag, body) = delta.strip_prefix(&NO_DELTA)?.split_first()?;
-    let reader = &mut Reader::new(body);
-    let call = match tag {
-        TAG_PREPARE => Step::read_prepare(reader).map(Call::Step),
-        TAG_STORE => Step::read_store(reader).map(Call::Step),
-        TAG_FORWARD => Operation::read(reader)
-            .filter(|it| it.write.is_none())
-            .map(|it| Call::Forward(Arc::new(it))),
-        _ => return None,
-    };
-    Some(call.unwrap_or(Call::Unknown))
+    if let Some(step) = find_step(delta) {
+        return Some(identify_step(step));
+    }
+    let [TAG_FORWARD, body @ ..] = delta.strip_prefix(&NO_DELTA)? else { return None };
+    let read = Operation::read(&mut Reader::new(body)).filter(|it| it.write.is_none());
+    Some(read.map_or(Call::Unknown, |it| Call::Forward(Arc::new(it))))
 }
 
 /// `None` if the cursor is one.

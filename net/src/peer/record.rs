@@ -1,10 +1,11 @@
 //! The messages of healthy requests, borrowed from their bytes.
 //!
-//! A [`Record`] is an encoded merge or read of [`PeerMessage`](super::PeerMessage), and an
+//! A [`Record`] is an encoded merge, read or step of [`PeerMessage`](super::PeerMessage), and an
 //! [`Answer`] an encoded response. So either node can treat them like any other message.
 
-use super::disguise::identify_read;
+use super::disguise::{find_step, identify_read, identify_step, write_step};
 use coronet_ring::bytes::Reader;
+use coronet_ring::rpc::step::Promise;
 use coronet_ring::rpc::{Call, Durability, Reply};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId};
 
@@ -39,8 +40,15 @@ pub struct Record<'a> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordAction<'a> {
-    Merge { object: &'a [u8], durability: Durability },
-    Read { max_inline_bytes: u32 },
+    Merge {
+        object: &'a [u8],
+        durability: Durability,
+    },
+    Read {
+        max_inline_bytes: u32,
+    },
+    /// The bytes of a [`Step`](coronet_ring::rpc::step::Step), which may not decode.
+    Step(&'a [u8]),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +65,7 @@ impl<'a> Record<'a> {
         header[0] = match self.action {
             RecordAction::Merge { .. } => kinds::REQUEST_MERGE,
             RecordAction::Read { .. } => kinds::REQUEST_READ,
+            RecordAction::Step(_) => kinds::REQUEST_MERGE_DELTA,
         };
         header[1..9].copy_from_slice(&self.rpc_id.to_le_bytes());
         header[9..17].copy_from_slice(&self.topology.to_le_bytes());
@@ -75,6 +84,9 @@ impl<'a> Record<'a> {
             }
             RecordAction::Read { max_inline_bytes } => {
                 into.extend_from_slice(&max_inline_bytes.to_le_bytes());
+            }
+            RecordAction::Step(step) => {
+                write_step(step, into);
             }
         }
         let Some(head) = self.head else { return into.push(0) };
@@ -96,6 +108,12 @@ impl<'a> Record<'a> {
     pub fn parse_key(message: &'a [u8]) -> Option<(KeyspaceId, PartitionId, &'a [u8])> {
         let mut reader = Reader::new(message.get(KEYSPACE_AT..)?);
         Some((KeyspaceId(reader.u32()?), PartitionId(reader.u16()?), read_slice(&mut reader)?))
+    }
+
+    /// Exact for a message that is a record. Of the others, also true for a delta.
+    #[inline]
+    pub fn is_step(message: &[u8]) -> bool {
+        message.first() == Some(&kinds::REQUEST_MERGE_DELTA)
     }
 
     /// `None` for any other message, also for a merge with a hint or with further extensions.
@@ -143,6 +161,10 @@ impl<'a> RecordAction<'a> {
                     _ => return None,
                 },
             }),
+            kinds::REQUEST_MERGE_DELTA => {
+                let step = find_step(read_slice(reader)?)?;
+                (reader.array()? == [0, 0]).then_some(RecordAction::Step(step))
+            }
             _ => None,
         }
     }
@@ -153,6 +175,7 @@ impl<'a> RecordAction<'a> {
                 Call::Merge { object: object.to_vec(), durability, hint_for: None }
             }
             RecordAction::Read { max_inline_bytes } => identify_read(max_inline_bytes),
+            RecordAction::Step(step) => identify_step(step),
         }
     }
 }
@@ -213,6 +236,17 @@ impl<'a> Answer<'a> {
         }
     }
 
+    /// What the answer means as the response to a step: see [`identify_reply`](super::identify_reply).
+    pub fn to_step_reply(self) -> Reply {
+        match self {
+            Answer::Stored => Reply::Stored,
+            Answer::Digest(highest) => Reply::Outbid(highest),
+            Answer::Copy(bytes) => {
+                bytes.and_then(Promise::decode).map_or(Reply::Unknown, Reply::Promise)
+            }
+        }
+    }
+
     #[inline]
     pub fn count_copy_bytes(self) -> usize {
         if let Answer::Copy(Some(copy)) = self { copy.len() } else { 0 }
@@ -232,6 +266,8 @@ fn read_slice<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
 
 #[cfg(test)]
 mod tests {
+    use coronet_ring::rpc::step::{EncodedStep, Wish};
+
     use super::*;
     use crate::peer::PeerMessage;
 
@@ -268,7 +304,10 @@ mod tests {
     #[test]
     fn records_are_ordinary_requests() {
         let merge = RecordAction::Merge { object: b"object", durability: Durability::Buffered };
-        for action in [merge, RecordAction::Read { max_inline_bytes: 7 }] {
+        let step = EncodedStep::prepare(7, b"key", Wish::default());
+        let others =
+            [RecordAction::Read { max_inline_bytes: 7 }, RecordAction::Step(step.as_bytes())];
+        for action in [merge].into_iter().chain(others) {
             for head in [None, Some(8)] {
                 let record = Record {
                     rpc_id: 1,

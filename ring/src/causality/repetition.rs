@@ -173,30 +173,36 @@ pub fn can_spare_twin(stored: Option<&[u8]>, change: &Change<'_>) -> bool {
         })
 }
 
-/// Lets the other attempts of a conditional write find its token in `object`, whatever the write
-/// has done and however soon its value expires.
-pub(crate) fn remember_token(
+/// Lets the other attempts of conditional writes find their tokens in `object`, whatever the writes
+/// have done and however soon their value expires.
+pub(crate) fn remember_tokens(
     object: &mut Vec<u8>,
-    (token, hlc): (&Token, Hlc),
+    writes: &[(&Token, Hlc)],
     repetition: Option<Repetition>,
     now: TokenClock,
 ) -> Result<(), ChangeError> {
     let decoded = ObjectRef::skim(object)?;
     let until = Expiry(now.wall_micros.saturating_add(PINNED_AGE_MICROS) / 1000);
-    let is_carried = decoded.siblings().any(|sibling| sibling.token == Some(token));
-    if is_carried && repetition.is_none() && decoded.expiry() >= until {
+    let is_carried = |token| decoded.siblings().any(|sibling| sibling.token == Some(token));
+    if writes.iter().all(|(token, _)| is_carried(*token))
+        && repetition.is_none()
+        && decoded.expiry() >= until
+    {
         return Ok(());
     }
     let siblings: Vec<_> = decoded.siblings().collect();
     let mut superseded = decoded.superseded();
     superseded.outlast(until);
-    if let Some(repetition) = repetition {
-        repetition.pin_token(&mut superseded, (token, hlc), now);
-    } else if let Some(any) = siblings.first().filter(|_| !is_carried) {
-        let write = SiblingRef { token: Some(token), hlc, repeated: false, expiry: until, ..*any };
-        superseded.add(&write, false);
+    for &(token, hlc) in writes {
+        if let Some(repetition) = repetition {
+            repetition.pin_token(&mut superseded, (token, hlc), now);
+        } else if let Some(any) = siblings.first().filter(|_| !is_carried(token)) {
+            let write =
+                SiblingRef { token: Some(token), hlc, repeated: false, expiry: until, ..*any };
+            superseded.add(&write, false);
+        }
+        superseded.prune_tokens(&siblings);
     }
-    superseded.prune_tokens(&siblings);
     let mut bytes = Vec::new();
     object::encode(&decoded.context(), &siblings, &superseded, &mut bytes)?;
     *object = bytes;

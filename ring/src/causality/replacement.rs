@@ -24,6 +24,15 @@ pub fn cut_head(stored: &[u8]) -> Option<Vec<u8>> {
     object.without_value()
 }
 
+/// The object from which a new one was made, and which a merge of the two would replace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Base {
+    /// Its [hash](ObjectRef::hash_head).
+    pub head: u64,
+    /// What it adds to the sums of its leaf, if a replica with that head need not read it.
+    pub sum: Option<u64>,
+}
+
 /// What a write or a merge supersedes, apart from its value.
 #[derive(Debug)]
 pub enum Replacement {

@@ -47,7 +47,7 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    fn is_late(self) -> bool {
+    pub(crate) fn is_late(self) -> bool {
         self.now > self.first.saturating_add(LATE_WRITE_AGE_MICROS)
     }
 

@@ -60,18 +60,24 @@ pub(super) struct Subject<'a> {
     write: &'a Write,
     stamp: Stamp<'a>,
     object: ObjectRef<'a>,
-    /// What a read would return.
+    /// What a read would return. A blind write leaves it empty: building the members of a large set
+    /// takes as long as changing one.
     values: Vec<(SiblingRef<'a>, Option<TypedValue>)>,
 }
 
 impl<'a> Subject<'a> {
     pub(super) fn new(
         write: &'a Write,
+        request: &ConditionalWrite<'_>,
         object: ObjectRef<'a>,
         stamp: Stamp<'a>,
     ) -> Result<Self, ObjectError> {
-        let values =
-            data_types::read_siblings(&object, write.conflicts, stamp.clock.wall_micros / 1000)?;
+        let values = match request.is_blind() {
+            true => Vec::new(),
+            false => {
+                data_types::read_siblings(&object, write.conflicts, stamp.clock.wall_micros / 1000)?
+            }
+        };
         Ok(Subject { write, stamp, object, values })
     }
 
@@ -190,6 +196,24 @@ impl<'a> Subject<'a> {
             self.check_expiry(expiry, self.write.first_attempt / 1000)?;
         }
         self.apply_action(request.action, expiry, into)
+    }
+
+    /// [`Self::apply`] for the first of several mutations without an expiry. Returns their timestamps and results.
+    pub(super) fn apply_together(
+        members: &[(&'a Write, ConditionalWrite<'a>)],
+        object: ObjectRef<'a>,
+        stamp: Stamp<'a>,
+        into: &mut Vec<u8>,
+    ) -> Option<Vec<(Hlc, i64)>> {
+        let to_subject = |write| Subject { write, stamp, object, values: Vec::new() };
+        let changes = members.iter().map(|(write, request)| {
+            let change = to_subject(write).build_change(None);
+            Change { kind: WriteKind::Mutation, value: Some(request.value()), ..change }
+        });
+        let issuer = to_subject(members.first()?.0).describe_issuer();
+        let group =
+            data_types::apply_together(object.as_bytes(), &Vec::from_iter(changes), issuer, into)?;
+        Some(group.results)
     }
 
     /// The result of a write that leaves the object as it is.

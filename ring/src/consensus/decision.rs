@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::action::{Stamp, Subject};
 use super::request::{Action, ConditionalWrite};
 use super::script::{ScriptAccess, ScriptCall};
-use crate::causality::repetition::{Repetition, knows_token, remember_token, toggle_binding};
+use crate::causality::repetition::{Repetition, knows_token, remember_tokens, toggle_binding};
 use crate::causality::reservation;
 use crate::causality::superseded::{RETRY_HORIZON_MICROS, TOKEN_AGE_MICROS};
 use crate::causality::update::{
@@ -115,6 +115,23 @@ pub(super) fn decide_write(
     decision
 }
 
+/// Whether [`decide_write`] would come to apply a first attempt without a condition, also after other writes
+/// of its round.
+pub(super) fn is_unhindered(
+    write: &Write,
+    current: &ObjectRef<'_>,
+    stamp: Stamp<'_>,
+    refusals: &[Refusal],
+) -> bool {
+    let (attempt, hash) = (stamp.to_attempt(write), xxh3_64(&write.token));
+    let change = Change { token: Some(&write.token), ..Change::default() };
+    write.repetition.is_none()
+        && !attempt.is_late()
+        && refusals.len() < MAX_REFUSALS
+        && refusals.iter().all(|known| known.token_hash != hash)
+        && find_earlier_attempt(current, &current.superseded(), &change).is_none()
+}
+
 /// The write with the [other form](crate::causality::repetition::find_other_form) of its token, if
 /// an earlier attempt had that.
 fn adopt_other_form(write: &Write, current: &ObjectRef<'_>, refusals: &[Refusal]) -> Option<Write> {
@@ -135,7 +152,7 @@ struct Trial<'a> {
 impl Trial<'_> {
     fn run(&self, attempts: Attempts) -> Result<Decision, ChangeError> {
         let Trial { write, request, current, stamp } = self;
-        let subject = Subject::new(write, *current, *stamp)?;
+        let subject = Subject::new(write, request, *current, *stamp)?;
         let script = match request.action {
             Action::Script(call) => Some(ScriptCall::decode(call).ok_or(MutationError::Malformed)?),
             _ => None,
@@ -188,7 +205,7 @@ impl Trial<'_> {
         let is_reservation = stamp.must_reserve && applied.hlc == reservation::TIMESTAMP;
         if !is_reservation {
             let token = (&write.token, applied.hlc);
-            remember_token(&mut object, token, write.repetition, stamp.clock)?;
+            remember_tokens(&mut object, &[token], write.repetition, stamp.clock)?;
         }
         let result = Ok(self.build_verdict_with(Some(applied), reply));
         Ok(Decision { result, object: Some(object), is_reservation })

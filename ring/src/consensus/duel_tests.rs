@@ -26,7 +26,7 @@ struct Replica {
 }
 
 impl Replica {
-    fn take_step(&mut self, step: Step) -> Reply {
+    fn take_step(&mut self, step: Step<'_>) -> Reply {
         let before = self.promised;
         self.promised = before.max(step.ballot());
         match step {
@@ -34,8 +34,9 @@ impl Replica {
                 let (register, copy) = (self.register.clone(), self.copy.clone());
                 Reply::Promise(Promise { register, copy, highest: ballot, ..Promise::default() })
             }
-            Step::Store { register, object } if before <= register.ballot => {
-                (self.register, self.copy) = (register, object.or(self.copy.take()));
+            Step::Store { register, object, .. } if before <= register.ballot => {
+                (self.register, self.copy) =
+                    (register.to_register(), object.map(Vec::from).or(self.copy.take()));
                 Reply::Stored
             }
             _ => Reply::Outbid(self.promised),

@@ -8,6 +8,7 @@ use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
 use super::decision::{Decision, decide_write};
+use super::group::{Group, decide_group};
 use super::request::{Action, ConditionalWrite};
 use crate::causality::object;
 use crate::rpc::operation::{Operation, Verdict, Write};
@@ -77,6 +78,20 @@ impl<'a> Latest<'a> {
             return Ok(Decision::without_change(Ok(Verdict { written: None, found, tested_at })));
         };
         Ok(decide_write(write, self.decode_object()?, stamp, refusals))
+    }
+
+    /// Decides the first writes together. Returns `None`, and changes nothing, if they form no group.
+    pub(super) fn mutate(
+        &mut self,
+        writes: impl Iterator<Item = &'a Write>,
+        stamp: Stamp<'_>,
+        refusals: &[Refusal],
+    ) -> Result<Option<Vec<Verdict>>, ObjectError> {
+        // A hollow object is a plain one, which forms no group.
+        let group = decide_group(writes, self.decode_object()?, stamp, refusals);
+        let Some(Group { verdicts, object }) = group else { return Ok(None) };
+        self.replace(object);
+        Ok(Some(verdicts))
     }
 
     pub(super) fn replace(&mut self, object: Vec<u8>) {

@@ -30,6 +30,11 @@ impl Maxima {
         slot.owner = owner;
         &mut slot.number
     }
+
+    /// Loads the slots of the owner into the processor's cache. The loads of several owners overlap.
+    pub(super) fn prefetch(&self, owner: u64) {
+        std::hint::black_box(self.0.get(find_set(owner)).map(|set| set[0].number));
+    }
 }
 
 fn find_set(owner: u64) -> usize {

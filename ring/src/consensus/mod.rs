@@ -15,7 +15,10 @@
 //! write at once, under the lock of the key (`LoneRound`), so no plain write comes in between.
 //!
 //! The operations that wait for a key share one round (`task`). It decides them in turn (`sequence`),
-//! each with its own dot, token and verdict, and stores the last object.
+//! each with its own dot, token and verdict, and stores the last object. Mutations in a row share their work (`group`).
+//!
+//! A write without a condition prepares the proposer's own replica first, and then the rest of a majority.
+//! Those replicas only confirm an equal copy, from its summary if it is on disk.
 //!
 //! Writes that look at no value ask for the *heads* of the copies. If anything of a head would stay in
 //! the new object or reach a client, the round ends after its first step, and the next one reads values.
@@ -31,11 +34,13 @@
 //! Decisions 0076 and 0087 have the reasons; `ring/tests/consensus_model.rs` checks a model of the protocol.
 
 mod action;
+mod ballots;
 mod batch;
 mod decision;
 mod draft;
 #[cfg(test)]
 mod duel_tests;
+mod group;
 mod handover;
 mod latest;
 mod maxima;
@@ -53,6 +58,7 @@ mod task;
 mod tests;
 mod votes;
 
+pub use ballots::Ballots;
 pub use batch::{Batch, BatchStep};
 pub use draft::{Draft, StepError};
 pub(crate) use handover::Handover;
@@ -61,7 +67,7 @@ pub use proposer::Proposer;
 pub use proposer::{QUEUE_TIMEOUT, Succession, find_leader};
 pub use record::RecordValue;
 pub use request::{Action, Condition, ConditionalWrite};
-pub use round::{Ballots, World};
+pub use round::World;
 pub use script::{Interpreter, ScriptAccess, ScriptCall, ScriptInput, ScriptResult, ScriptRunner};
 pub use sequence::Decisions;
 pub use task::Fate;

@@ -38,14 +38,22 @@ impl Promises {
     /// Promises the ballot, and returns the highest one that was promised before.
     pub fn promise(&mut self, keyspace: KeyspaceId, leaf: Subpartition, ballot: Ballot) -> Ballot {
         self.observe(ballot);
-        let register = u64::from(keyspace.0) << 32 | leaf.index(MAX_SPLITS) as u64;
-        let slot = self.ballots.find_number(register);
+        let slot = self.ballots.find_number(to_owner(keyspace, leaf));
         let floor = self.floors.get(&leaf.partition).copied().unwrap_or_default();
         let before = floor.max(*slot);
         // The second use of a ballot is the accept step.
         *slot = if before == ballot && seeded(Bug::PromisePruned) { 0 } else { before.max(ballot) };
         before
     }
+
+    /// Makes a [promise](Self::promise) that follows soon faster.
+    pub fn prefetch(&self, keyspace: KeyspaceId, leaf: Subpartition) {
+        self.ballots.prefetch(to_owner(keyspace, leaf));
+    }
+}
+
+fn to_owner(keyspace: KeyspaceId, leaf: Subpartition) -> u64 {
+    u64::from(keyspace.0) << 32 | leaf.index(MAX_SPLITS) as u64
 }
 
 #[cfg(test)]

@@ -35,10 +35,10 @@ const ROUND_TIMEOUT: Micros = 500_000;
 const BYTES_PER_MICRO: u64 = 4;
 /// The random part of the pause after a failure is up to 1 ms at first and up to 128 ms in the end.
 const MAX_PAUSE_DOUBLINGS: u32 = 7;
-/// A write to more than a majority holds up others for 50 ms while it waits for a slow replica. Each
-/// further round doubles that up to 400 ms, so that it also succeeds on a busy key with a distant replica.
-const YIELD_DELAY: Micros = 50_000;
-const MAX_YIELD_DOUBLINGS: u32 = 3;
+/// While a write to more than a majority waits for a slow replica, it looks this often for a queued
+/// operation that has waited for so long. A distant replica can still respond within that time.
+const YIELD_INTERVAL: Micros = 50_000;
+const MAX_HOLDUP_TIME: Micros = 200_000;
 /// Rounds of one operation, which bounds the verdicts that it remembers.
 const MAX_FAILURES: u32 = 64;
 
@@ -90,6 +90,7 @@ pub struct Proposer {
     /// A queued operation is refused then, after half of its remaining time. The other half is for
     /// its rounds, the way back to a forwarder, and the leader's queue after a failed shortcut.
     latest_start: Micros,
+    queued_at: Micros,
     forwarded_at: Micros,
     /// The last request to a leader, or its last notice.
     silent_since: Micros,
@@ -123,6 +124,7 @@ impl Proposer {
             failures: 0,
             started_at: None,
             latest_start: deadline,
+            queued_at: 0,
             forwarded_at: 0,
             silent_since: 0,
             forward_timeout: FORWARD_TIMEOUT + transfer_time,
@@ -188,6 +190,11 @@ impl Proposer {
         self.find_yield_time().is_some_and(|at| now >= at)
     }
 
+    /// Whether this queued operation has waited so long that the holder of the turn should yield.
+    pub fn is_held_up(&self, now: Micros) -> bool {
+        now >= self.queued_at + MAX_HOLDUP_TIME
+    }
+
     fn find_yield_time(&self) -> Option<Micros> {
         let is_beyond_majority = match &self.phase {
             Phase::Running(round) => round.is_preparing_widely() && self.task.proposed.is_empty(),
@@ -197,7 +204,7 @@ impl Proposer {
         is_beyond_majority.then_some(self.yields_at)
     }
 
-    /// Takes the place of a tick while others wait for the turn. Without a result, the operation
+    /// Takes the place of a tick while another one [is held up](Self::is_held_up). Without a result, the operation
     /// queues behind them.
     pub fn yield_turn(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
         match self.phase {
@@ -378,7 +385,9 @@ impl Proposer {
     }
 
     fn advance_round(&mut self, world: &mut World<'_>, effects: &mut Vec<Effect>) {
-        self.yields_at = world.now + (YIELD_DELAY << self.failures.min(MAX_YIELD_DOUBLINGS));
+        if world.now >= self.yields_at {
+            self.yields_at = world.now + YIELD_INTERVAL;
+        }
         let Phase::Running(round) = &mut self.phase else { return };
         match round.advance(&mut self.task, world, effects) {
             Progress::Waiting => {}
@@ -527,7 +536,7 @@ impl Proposer {
         if let Phase::Running(round) | Phase::Finishing(round) = &self.phase
             && let Some(object) = round.find_committed()
         {
-            let to_hint = |target| Effect::Hint { target, object: object.clone() };
+            let to_hint = |target| Effect::Hint { target, object: object.to_vec() };
             effects.extend(round.votes().list_missing().map(to_hint));
         }
         self.phase = Phase::Done;

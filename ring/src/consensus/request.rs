@@ -94,6 +94,14 @@ impl<'a> ConditionalWrite<'a> {
             && !self.returns_previous
     }
 
+    /// Whether the write applies to any object, and takes no expiry from it.
+    pub(super) fn is_blind(&self) -> bool {
+        self.condition == Condition::Always
+            && matches!(self.action, Action::Put(_) | Action::Mutate(_))
+            && !self.keeps_expiry
+            && !self.needs_string
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let (condition, operand): (u8, &[u8]) = match self.condition {
             Condition::Always => (0, &[]),

@@ -1,24 +1,22 @@
 //! One round with one ballot: prepare, accept, commit.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
-use super::recent_keys::RecentKeys;
+use super::ballots::{Ballots, MAX_NARROW_BYTES};
 use super::script::Interpreter;
 use super::survey::Survey;
 use super::task::Task;
 use super::votes::{Vote, Votes};
+use crate::causality::replacement::Base;
 use crate::causality::token_clock::{ClockId, TokenClock};
 use crate::coordinate::Effect;
 use crate::quorum::ReplicaSet;
 use crate::rpc::operation::Results;
-use crate::rpc::register::{Ballot, Content, Register};
-use crate::rpc::step::Step;
+use crate::rpc::register::{Content, Register};
+use crate::rpc::step::{EncodedStep, Extent, Promise, Step, Wish};
 use crate::rpc::{Call, ReplicaError, Reply};
-use crate::{Actor, Cycle, Dot, Micros, NodeId, ObjectError};
+use crate::{Cycle, Dot, Micros, NodeId, ObjectError};
 
 /// How long a majority waits for the other promises, if these can save a step.
 const STRAGGLER_DELAY: Micros = 10_000;
@@ -27,119 +25,10 @@ const STRAGGLER_DELAY: Micros = 10_000;
 const PROMISES_PER_NARROW_PREPARE: u64 = 4;
 const MIN_NARROW_PREPARE_TIME: Micros = 50_000;
 const MAX_NARROW_PREPARE_TIME: Micros = 400_000;
-/// Of the three steps of a round, two wait for a sync.
-const PROMISES_PER_ROUND: u64 = 4;
 /// A narrow accept gets that delay, and 4 times the duration of the prepare, which grows with load.
 const PREPARES_PER_ACCEPT: u64 = 4;
-/// A larger object could be sent twice only because it takes long to arrive.
-const MAX_NARROW_BYTES: usize = 64 << 10;
-/// A core counts as advancing for this long after a replica has granted one of its steps.
-const ADVANCING_TIME: Micros = 1_000_000;
-/// After the promise of a value above 64 KiB, other messages may wait behind the steps of its round:
-/// for 1 s per MB, and at most this.
-pub(super) const MAX_CONGESTION_TIME: Micros = 3_000_000;
-/// Forwarded operations from this size on fill a link for as long. Smaller ones are admitted by their number.
-const MIN_LARGE_FORWARD_BYTES: usize = 32 << 10;
 /// A disk counts as full for this long after its replica has refused a step.
 const FULL_DISK_TIME: Micros = 60_000_000;
-
-/// Shared by the proposers of a core. The dots of a round have this actor, and count from its ballot.
-/// The actor of a replica would not do: its next plain write would cover a pending proposal.
-#[derive(Debug)]
-pub struct Ballots {
-    pub(super) actor: Actor,
-    last: Ballot,
-    /// Names [`World::now`], from the first promise on.
-    clock: Option<ClockId>,
-    pub(super) recent_keys: RecentKeys,
-    advances_until: Micros,
-    congested_until: Micros,
-    /// Likewise for forwarded operations, which show no progress of any replica.
-    forwarding_until: Micros,
-    /// Until then, operations count as waiting for the rounds of large values.
-    backlog_until: Micros,
-    /// Moving average over about 16 promises of other nodes.
-    promise_time: Micros,
-    /// Until when the disks of these nodes count as full.
-    full_until: BTreeMap<NodeId, Micros>,
-    interpreter: Option<Arc<dyn Interpreter>>,
-}
-
-impl Ballots {
-    /// The actor must be new.
-    pub fn new(actor: Actor) -> Self {
-        Ballots {
-            actor,
-            last: 0,
-            clock: None,
-            recent_keys: RecentKeys::default(),
-            advances_until: 0,
-            congested_until: 0,
-            forwarding_until: 0,
-            backlog_until: 0,
-            promise_time: 0,
-            full_until: BTreeMap::new(),
-            interpreter: None,
-        }
-    }
-
-    pub fn with_interpreter(self, interpreter: Arc<dyn Interpreter>) -> Self {
-        Ballots { interpreter: Some(interpreter), ..self }
-    }
-
-    /// Whether the rounds of this core make progress, so that a slow one is only behind others.
-    pub fn is_advancing(&self, now: Micros) -> bool {
-        now < self.advances_until.max(self.congested_until)
-    }
-
-    /// Operations wait because the running rounds move as many bytes as they may.
-    pub fn record_backlog(&mut self, now: Micros) {
-        self.backlog_until = now.saturating_add(MAX_CONGESTION_TIME);
-    }
-
-    pub(super) fn has_backlog(&self, now: Micros) -> bool {
-        now < self.backlog_until
-    }
-
-    pub(super) fn estimate_round_time(&self) -> Micros {
-        PROMISES_PER_ROUND * self.promise_time
-    }
-
-    pub(super) fn can_delay_forwards(&self, now: Micros) -> bool {
-        now < self.congested_until.max(self.forwarding_until)
-    }
-
-    pub(super) fn record_copy(&mut self, bytes: usize, now: Micros) {
-        if bytes > MAX_NARROW_BYTES {
-            self.congested_until = extend_congestion(self.congested_until, bytes, now);
-        }
-    }
-
-    pub(super) fn record_forward(&mut self, bytes: usize, now: Micros) {
-        if bytes >= MIN_LARGE_FORWARD_BYTES {
-            self.forwarding_until = extend_congestion(self.forwarding_until, bytes, now);
-        }
-    }
-
-    pub(super) fn record_progress(&mut self, now: Micros) {
-        self.advances_until = now.saturating_add(ADVANCING_TIME);
-    }
-
-    /// Also takes a counter for each further dot of the round.
-    pub(super) fn take_next(&mut self, task: &Task) -> Ballot {
-        let ballot = self.last.saturating_add(1);
-        self.last = self.last.saturating_add(task.count_dots());
-        ballot
-    }
-
-    pub(super) fn observe(&mut self, ballot: Ballot) {
-        self.last = self.last.max(ballot);
-    }
-}
-
-fn extend_congestion(until: Micros, bytes: usize, now: Micros) -> Micros {
-    (until.max(now) + bytes as Micros).min(now + MAX_CONGESTION_TIME)
-}
 
 /// What the caller of a proposer knows at each input.
 #[derive(Debug)]
@@ -165,6 +54,11 @@ pub(super) enum Progress {
 }
 
 enum Stage {
+    /// Begins a narrow prepare. The other replicas then only confirm the copy of the proposer's own.
+    OwnPrepare {
+        until: Micros,
+        wants_head: bool,
+    },
     /// Only a majority is asked. Unless it promises by then and is settled, a new round asks all.
     NarrowPrepare {
         until: Micros,
@@ -189,9 +83,7 @@ enum Stage {
     Accept {
         was_stored: bool,
     },
-    Commit {
-        object: Option<Vec<u8>>,
-    },
+    Commit(Call),
 }
 
 pub(super) struct Round {
@@ -203,6 +95,7 @@ pub(super) struct Round {
     cycle: Cycle,
     /// What the replicas are to store.
     register: Register,
+    base: Option<Base>,
     /// Holds once a majority has committed.
     result: Progress,
 }
@@ -220,15 +113,13 @@ impl Round {
         let register =
             Register { ballot: world.ballots.take_next(task), key, ..Register::default() };
         let mut votes = Votes::new(world.replicas);
-        let prepare =
-            Step::Prepare { ballot: register.ballot, key: register.key.clone(), wants_head };
-        let prepare = Call::Step(prepare);
+        let prepare = build_prepare(&register, Wish { wants_head, known: None });
         let is_first = !std::mem::replace(&mut task.has_prepared, true);
         let stage = if is_first && task.can_prepare_narrowly() && world.replicas.moving.is_empty() {
-            votes.ask_first(&prepare, effects);
+            votes.ask_only(world.me, prepare, effects);
             let time = (PROMISES_PER_NARROW_PREPARE * world.ballots.promise_time)
                 .clamp(MIN_NARROW_PREPARE_TIME, MAX_NARROW_PREPARE_TIME);
-            Stage::NarrowPrepare { until: world.now + time }
+            Stage::OwnPrepare { until: world.now + time, wants_head }
         } else {
             votes.ask_all(&prepare, effects);
             Stage::Prepare { stragglers_until: None }
@@ -240,6 +131,7 @@ impl Round {
             votes,
             cycle: world.cycle,
             register,
+            base: None,
             result: Progress::Waiting,
         }
     }
@@ -252,13 +144,13 @@ impl Round {
         match self.stage {
             _ if self.outbid_until.is_some() => self.outbid_until,
             Stage::Prepare { stragglers_until } => stragglers_until,
-            Stage::NarrowPrepare { until }
+            Stage::OwnPrepare { until, .. }
+            | Stage::NarrowPrepare { until }
             | Stage::NarrowAccept { until }
             | Stage::OwnAccept { until } => Some(until),
-            Stage::WidePrepare
-            | Stage::WaryAccept
-            | Stage::Accept { .. }
-            | Stage::Commit { .. } => None,
+            Stage::WidePrepare | Stage::WaryAccept | Stage::Accept { .. } | Stage::Commit(_) => {
+                None
+            }
         }
     }
 
@@ -270,8 +162,11 @@ impl Round {
     }
 
     fn is_preparing(&self) -> bool {
-        use Stage::{NarrowPrepare, Prepare, WidePrepare};
-        matches!(self.stage, NarrowPrepare { .. } | Prepare { .. } | WidePrepare)
+        use Stage::{NarrowPrepare, OwnPrepare, Prepare, WidePrepare};
+        matches!(
+            self.stage,
+            OwnPrepare { .. } | NarrowPrepare { .. } | Prepare { .. } | WidePrepare
+        )
     }
 
     pub(super) fn is_preparing_widely(&self) -> bool {
@@ -279,8 +174,9 @@ impl Round {
     }
 
     /// The object that the round has asked the replicas to merge.
-    pub(super) fn find_committed(&self) -> Option<&Vec<u8>> {
-        if let Stage::Commit { object } = &self.stage { object.as_ref() } else { None }
+    pub(super) fn find_committed(&self) -> Option<&[u8]> {
+        let Stage::Commit(Call::Step(commit)) = &self.stage else { return None };
+        if let Step::Store { object, .. } = commit.decode() { object } else { None }
     }
 
     /// Without a response, the node will send none.
@@ -296,7 +192,7 @@ impl Round {
             Some(Reply::Promise(it)) => {
                 ballots.clock.get_or_insert(ClockId::new(it.wall_micros, ballots.actor));
                 let highest = it.highest;
-                (Vote::Promised(it), highest)
+                (self.complete_promise(it, world.me).map_or(Vote::Lost, Vote::Promised), highest)
             }
             Some(Reply::Stored) if !is_preparing => (Vote::Stored, 0),
             Some(Reply::Outbid(highest)) => (Vote::Outbid, highest),
@@ -318,12 +214,32 @@ impl Round {
         self.votes.record(from, vote);
     }
 
+    /// Gives a promise that confirms the own copy that copy.
+    fn complete_promise(&self, promise: Promise, me: NodeId) -> Option<Promise> {
+        if promise.extent != Extent::Same {
+            return Some(promise);
+        }
+        let own = self.votes.find_promise(me)?;
+        Some(Promise { copy: own.copy.clone(), extent: own.extent, ..promise })
+    }
+
     pub(super) fn advance(
         &mut self,
         task: &mut Task,
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) -> Progress {
+        if let Stage::OwnPrepare { until, wants_head } = self.stage {
+            if world.now >= until {
+                return Progress::Next(None);
+            } else if self.votes.has_pending() {
+                return Progress::Waiting;
+            }
+            let known = self.votes.find_promise(world.me).and_then(Promise::find_hash);
+            let prepare = build_prepare(&self.register, Wish { wants_head, known });
+            self.votes.ask_fastest(&prepare, effects);
+            self.stage = Stage::NarrowPrepare { until };
+        }
         if let Stage::NarrowPrepare { until } = self.stage {
             let is_outbid = self.votes.iter().any(|vote| *vote == Vote::Outbid)
                 && !self.votes.iter().any(|vote| matches!(vote, Vote::Refused(_)));
@@ -338,22 +254,22 @@ impl Round {
         if matches!(self.stage, Stage::OwnAccept { .. }) && self.votes.iter().any(Vote::is_granted)
         {
             let Some(object) = self.take_proposal() else { return Progress::Failed };
-            self.votes.ask_others(&build_store(&self.register, Some(&object)), effects);
-            self.stage = Stage::Commit { object: Some(object) };
+            let commit = self.build_commit(Some(&object));
+            self.votes.ask_others(&commit, effects);
+            self.stage = Stage::Commit(commit);
             return Progress::Waiting;
         }
         if matches!(self.stage, Stage::WaryAccept) {
             if self.votes.iter().any(Vote::is_granted) {
                 self.stage = Stage::Accept { was_stored: true };
-                self.votes.ask_all(&build_store(&self.register, None), effects);
+                self.votes.ask_all(&build_accept(&self.register), effects);
             }
             if self.votes.has_pending() {
                 return Progress::Waiting;
             }
         }
-        if let Stage::Commit { object } = &self.stage {
-            let build_commit = || build_store(&self.register, object.as_deref());
-            self.votes.ask_accepted(build_commit, effects);
+        if let Stage::Commit(commit) = &self.stage {
+            self.votes.ask_accepted(commit, effects);
         }
         if let Stage::NarrowAccept { until } | Stage::OwnAccept { until } = self.stage
             && !self.votes.has_majority(Vote::is_granted)
@@ -361,7 +277,7 @@ impl Round {
             if world.now >= until || !self.votes.has_pending() {
                 let was_stored = self.votes.can_have_stored();
                 self.stage = Stage::Accept { was_stored };
-                self.votes.ask_all(&build_store(&self.register, None), effects);
+                self.votes.ask_all(&build_accept(&self.register), effects);
             }
             return Progress::Waiting;
         }
@@ -397,9 +313,10 @@ impl Round {
                 }
                 Progress::Waiting
             }
-            Stage::NarrowPrepare { .. } | Stage::Prepare { .. } | Stage::WidePrepare => {
-                self.propose(task, world, effects).unwrap_or(Progress::Failed)
-            }
+            Stage::OwnPrepare { .. }
+            | Stage::NarrowPrepare { .. }
+            | Stage::Prepare { .. }
+            | Stage::WidePrepare => self.propose(task, world, effects).unwrap_or(Progress::Failed),
             Stage::NarrowAccept { .. }
             | Stage::OwnAccept { .. }
             | Stage::WaryAccept
@@ -407,7 +324,7 @@ impl Round {
                 Some(object) => self.commit(Some(object), effects),
                 None => Progress::Failed,
             },
-            Stage::Commit { .. } => std::mem::replace(&mut self.result, Progress::Waiting),
+            Stage::Commit(_) => std::mem::replace(&mut self.result, Progress::Waiting),
         }
     }
 
@@ -484,6 +401,8 @@ impl Round {
                 return Ok(Progress::Next(None));
             }
             changed = decision.object;
+            let both = current.as_deref().zip(changed.as_deref());
+            self.base = both.and_then(|(old, new)| survey.find_base(&task.key, old, new));
             self.result = match decision.is_reservation {
                 true => Progress::Reserved,
                 false => Progress::Decided(decision.results),
@@ -531,7 +450,7 @@ impl Round {
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) {
-        let request = build_store(&self.register, None);
+        let request = build_accept(&self.register);
         let is_small = self.register.estimate_bytes() <= MAX_NARROW_BYTES;
         let until = self.compute_late_time(world.now);
         let full_until = &world.ballots.full_until;
@@ -551,12 +470,21 @@ impl Round {
     }
 
     fn commit(&mut self, object: Option<Vec<u8>>, effects: &mut Vec<Effect>) -> Progress {
-        self.votes.ask_all(&build_store(&self.register, object.as_deref()), effects);
-        self.stage = Stage::Commit { object };
+        let commit = self.build_commit(object.as_deref());
+        self.votes.ask_all(&commit, effects);
+        self.stage = Stage::Commit(commit);
         Progress::Waiting
+    }
+
+    fn build_commit(&self, object: Option<&[u8]>) -> Call {
+        Call::Step(EncodedStep::store(&self.register, object, self.base))
     }
 }
 
-fn build_store(register: &Register, object: Option<&[u8]>) -> Call {
-    Call::Step(Step::Store { register: register.clone(), object: object.map(<[u8]>::to_vec) })
+fn build_prepare(register: &Register, wish: Wish) -> Call {
+    Call::Step(EncodedStep::prepare(register.ballot, &register.key, wish))
+}
+
+fn build_accept(register: &Register) -> Call {
+    Call::Step(EncodedStep::store(register, None, None))
 }

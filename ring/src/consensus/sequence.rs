@@ -100,7 +100,7 @@ impl LoneRound {
 /// The flag of an operation says whether an extension needs a reservation first. `stamp` is that of
 /// the first operation; each further one gets the next dot.
 pub(super) fn decide_in_turn<'a>(
-    operations: impl Iterator<Item = (&'a Operation, bool)>,
+    operations: impl Iterator<Item = (&'a Operation, bool)> + Clone,
     current: Option<&[u8]>,
     mut stamp: Stamp<'_>,
     refusals: &mut Vec<Refusal>,
@@ -123,6 +123,19 @@ pub(super) fn decide_in_turn<'a>(
         bytes += weight;
         if bytes > MAX_ROUND_BYTES && !is_first {
             break;
+        }
+        if operations.peek().is_some() {
+            let all = [operation].into_iter().chain(operations.clone().map(|(other, _)| other));
+            if let Some(verdicts) =
+                latest.mutate(all.map_while(|it| it.write.as_ref()), own, refusals)?
+            {
+                for (member, _) in operations.by_ref().take(verdicts.len() - 1) {
+                    stamp.last_dot.counter = stamp.last_dot.counter.saturating_add(1);
+                    bytes += member.weigh(0);
+                }
+                results.extend(verdicts.into_iter().map(Ok));
+                continue;
+            }
         }
         let Decision { result, object, is_reservation } =
             latest.decide(operation, own, refusals)?;

@@ -3,9 +3,12 @@
 use coronet_probe::{Bug, seeded};
 
 use super::votes::{Vote, Votes};
+use crate::causality::merge::is_replaced_by;
+use crate::causality::replacement::Base;
+use crate::leaves::Contribution;
 use crate::rpc::register::{Content, Register};
-use crate::rpc::step::Promise;
-use crate::{Cycle, Hlc, ObjectError, merge_all};
+use crate::rpc::step::{Extent, Promise};
+use crate::{Cycle, Hlc, ObjectError, ObjectRef, key_hash, merge_all};
 
 pub(super) struct Survey<'a> {
     votes: &'a Votes,
@@ -48,7 +51,23 @@ impl<'a> Survey<'a> {
     }
 
     pub(super) fn has_head(&self) -> bool {
-        self.promises().any(|promise| promise.is_head)
+        self.promises().any(|promise| matches!(promise.extent, Extent::Head { .. }))
+    }
+
+    /// Spares the replicas that have `current` a merge with the round's new object.
+    pub(super) fn find_base(&self, key: &[u8], current: &[u8], new: &[u8]) -> Option<Base> {
+        let mut holders = self.promises().filter(|it| it.copy.as_deref() == Some(current));
+        let head = holders.find_map(Promise::find_hash)?;
+        let (old, new) = (ObjectRef::skim(current).ok()?, ObjectRef::skim(new).ok()?);
+        let issuer = new.find_only_sibling().filter(|_| is_replaced_by(&old, &new))?.dot.actor;
+        // Only its copy can show a replica that it has lost a write which a client has seen.
+        let has_only_known_dots = new.dot_entries().next().is_none()
+            && new
+                .vector_entries()
+                .all(|it| it.actor == issuer || it.counter <= old.highest(it.actor));
+        let has_sum = has_only_known_dots && old.find_lasting_dot().is_some();
+        let sum = has_sum.then(|| Contribution::of(key_hash(key), &old, || 0).lasting);
+        Some(Base { head, sum })
     }
 
     pub(super) fn is_on_majority(&self, object: Option<&[u8]>) -> bool {

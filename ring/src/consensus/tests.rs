@@ -3,14 +3,16 @@
 mod riders;
 
 use super::*;
+use crate::causality::object::hash_head;
 use crate::causality::repetition::Repetition;
+use crate::causality::replacement::Base;
 use crate::causality::update::{Change, apply};
 use crate::coordinate::Effect;
 use crate::coordinate::outcome::RequestOutcome;
 use crate::quorum::{Peer, ReplicaSet};
 use crate::rpc::operation::{Operation, PlainRules, Terms, Verdict, Write};
 use crate::rpc::register::{Content, Register};
-use crate::rpc::step::{Promise, Step};
+use crate::rpc::step::{Extent, Promise, Step, Wish};
 use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
 use crate::{Actor, Cycle, Dot, Hlc, NodeId};
 
@@ -130,10 +132,13 @@ fn prepare_asks_for_no_more_replicas_and_bytes_than_its_write_needs() {
         let operation = Operation { write, ..Operation::default() };
         let mut proposer = Proposer::new(b"k".to_vec(), operation, true, 1 << 40);
         let mut effects = Vec::new();
-        with_proposer(|_, world| proposer.take_turn(world, &mut effects));
+        with_proposer(|_, world| {
+            proposer.take_turn(world, &mut effects);
+            proposer.on_response(NodeId(0), promise(None), world, &mut effects);
+        });
         let wants_head = |effect: &Effect| {
             let Effect::Send { request, .. } = effect else { panic!("{effect:?}") };
-            matches!(to_step(request), Step::Prepare { wants_head: true, .. })
+            matches!(to_step(request), Step::Prepare { wish: Wish { wants_head: true, .. }, .. })
         };
         assert_eq!(Vec::from_iter(effects.iter().map(wants_head)), expected, "{action:?}");
     }
@@ -149,8 +154,8 @@ fn start_write(world: &mut World<'_>, key: u8, effects: &mut Vec<Effect>) -> Pro
     proposer
 }
 
-/// A SET in a linearizable keyspace, after its prepare was sent.
-fn start_set(world: &mut World<'_>) -> Proposer {
+/// A SET in a linearizable keyspace.
+fn build_set() -> Operation {
     let write = Some(Write {
         body: ConditionalWrite::new(Condition::Always, Action::Put(b"new")).encode(),
         max_value_bytes: 1000,
@@ -158,8 +163,12 @@ fn start_set(world: &mut World<'_>) -> Proposer {
         terms: Terms { is_linearizable: true, ..Terms::default() },
         ..Write::default()
     });
-    let mut proposer =
-        Proposer::new(vec![1], Operation { write, ..Operation::default() }, true, 1 << 40);
+    Operation { write, ..Operation::default() }
+}
+
+/// After its first prepare was sent.
+fn start_set(world: &mut World<'_>) -> Proposer {
+    let mut proposer = Proposer::new(vec![1], build_set(), true, 1 << 40);
     proposer.take_turn(world, &mut Vec::new());
     proposer
 }
@@ -219,9 +228,53 @@ fn set_is_committed_nowhere_without_the_accept_of_a_majority() {
     assert_eq!(effects, ["accept 0", "commit 1, commit 2", "", ""]);
 }
 
-pub(super) fn to_step(call: &Call) -> Step {
+pub(super) fn to_step(call: &Call) -> Step<'_> {
     let Call::Step(step) = call else { panic!("{call:?} is no step") };
-    step.clone()
+    step.decode()
+}
+
+/// Returns the wish of the second prepare of a SET and the base of its commit, if both replicas have `old`.
+fn confirm_own_copy(old: &[u8], write: impl FnOnce(&mut Write)) -> (Wish, Option<Base>) {
+    with_proposer(|_, world| {
+        let mut operation = build_set();
+        write(operation.write.as_mut().unwrap());
+        let (mut proposer, mut effects) =
+            (Proposer::new(vec![1], operation, true, 1 << 40), Vec::new());
+        proposer.take_turn(world, &mut effects);
+        let own = Promise { copy: Some(old.to_vec()), wall_micros: 1000, ..Promise::default() };
+        let other = Promise { copy: None, extent: Extent::Same, ..own.clone() };
+        for (from, reply) in
+            [(0, Reply::Promise(own)), (1, Reply::Promise(other)), (0, Reply::Stored)]
+        {
+            proposer.on_response(NodeId(from), Some(reply), world, &mut effects);
+        }
+        let steps = effects.iter().map(|effect| match effect {
+            Effect::Send { request, .. } => to_step(request),
+            other => panic!("{other:?}"),
+        });
+        match Vec::from_iter(steps)[..] {
+            [_, Step::Prepare { wish, .. }, _, Step::Store { base, .. }, _] => (wish, base),
+            ref steps => panic!("{steps:?}"),
+        }
+    })
+}
+
+#[test]
+fn replicas_need_not_read_the_old_copy_unless_the_client_has_seen_more() {
+    let (change, mut old) = (Change { value: Some(b"old"), ..Change::default() }, Vec::new());
+    apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut old).unwrap();
+    let head = hash_head(Some(&old));
+    let (wish, base) = confirm_own_copy(&old, |_| {});
+    assert_eq!(
+        (wish.known, base.map(|it| (it.head, it.sum.is_some()))),
+        (Some(head), Some((head, true)))
+    );
+
+    let mut later = Vec::new();
+    let seen =
+        apply(Some(&old), &change, Dot::new(Actor(1), 1), Hlc(2), &mut later).unwrap().context;
+    let (_, base) = confirm_own_copy(&old, |write| write.context = seen);
+    assert_eq!(base.and_then(|it| it.sum), None);
 }
 
 /// The leader that the last effect asks, and whether for a write.
@@ -248,6 +301,7 @@ fn outbid_shortcut_is_forwarded_only_if_its_proposal_is_buried() {
             (0..2).for_each(|it| proposer.on_response(NodeId(it), promise(None), world, effects));
             let Some(Effect::Send { request, .. }) = effects.last() else { panic!("no accept") };
             let Step::Store { register, .. } = to_step(request) else { panic!() };
+            let register = register.to_register();
             proposer.on_response(NodeId(0), Some(Reply::Stored), world, effects);
             for from in [1, 1, 2] {
                 proposer.on_response(NodeId(from), Some(Reply::Outbid(99)), world, effects);

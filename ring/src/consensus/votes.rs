@@ -62,12 +62,14 @@ impl Votes {
         }
     }
 
-    /// Begins a step with the first majority of the reachable replicas, which are the fastest.
-    pub(super) fn ask_first(&mut self, request: &Call, effects: &mut Vec<Effect>) {
+    /// Adds the first reachable replicas, which are the fastest, until a majority has been asked.
+    pub(super) fn ask_fastest(&mut self, request: &Call, effects: &mut Vec<Effect>) {
         for at in 0..self.0.len() {
-            if self.0[at].peer.alive && !self.has_majority(Vote::is_hopeful) {
-                self.0[at].vote = Vote::Pending;
-                effects.push(Effect::Send { to: self.0[at].peer.node, request: request.clone() });
+            let is_needed = !self.has_majority(|vote| *vote != Vote::Unasked);
+            let voter = &mut self.0[at];
+            if is_needed && voter.peer.alive && voter.vote == Vote::Unasked {
+                voter.vote = Vote::Pending;
+                effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
             }
         }
     }
@@ -146,16 +148,12 @@ impl Votes {
     }
 
     /// Adds the replica that has accepted to the step, once another one has taken that.
-    pub(super) fn ask_accepted(
-        &mut self,
-        build_request: impl FnOnce() -> Call,
-        effects: &mut Vec<Effect>,
-    ) {
+    pub(super) fn ask_accepted(&mut self, request: &Call, effects: &mut Vec<Effect>) {
         if self.iter().any(Vote::is_granted)
             && let Some(voter) = self.0.iter_mut().find(|voter| voter.vote == Vote::Accepted)
         {
             voter.vote = Vote::Pending;
-            effects.push(Effect::Send { to: voter.peer.node, request: build_request() });
+            effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
         }
     }
 
@@ -172,6 +170,10 @@ impl Votes {
 
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Vote> + Clone {
         self.0.iter().map(|voter| &voter.vote)
+    }
+
+    pub(super) fn find_promise(&self, node: NodeId) -> Option<&Promise> {
+        self.0.iter().find(|voter| voter.peer.node == node)?.vote.promise()
     }
 
     pub(super) fn has_pending(&self) -> bool {

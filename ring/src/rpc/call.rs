@@ -7,7 +7,7 @@ use super::feed_log::LogRead;
 use super::inventory::InventoryRequest;
 use super::listing::{ChunkLimit, KnownKeys};
 use super::operation::{LoneRound, Operation};
-use super::step::{HandoverRequest, Step};
+use super::step::{EncodedStep, HandoverRequest};
 use super::sums::SumsRequest;
 use super::write::Preface;
 use super::{ClientWrite, Durability, PutRequest};
@@ -72,7 +72,7 @@ pub enum Call {
     /// Sent to the first partition that it covers. Reply: `Totals` or `GarbagePlaces`.
     Inventory(InventoryRequest),
     /// Reply: `Promise` to a prepare, `Stored` to a store; or `Outbid`.
-    Step(Step),
+    Step(EncodedStep),
     /// Run the rounds as the leader of the leaf. Reply: `Verdict` or `InDoubt`, after any `Waiting`.
     Forward(Arc<Operation>),
     /// Decide operations as the only replica. Only within a node. Reply: `Results`, once those are

@@ -2,7 +2,7 @@
 
 use super::Call;
 use super::inventory::InventoryRequest;
-use super::step::{HandoverRequest, Step};
+use super::step::HandoverRequest;
 use super::sums::SumsRequest;
 use crate::region::message::RelayRequest;
 
@@ -89,8 +89,8 @@ impl Call {
             Call::Handover(HandoverRequest::Adopt(_)) => CallKind::AdoptRegisters,
             Call::Inventory(InventoryRequest::Totals(_)) => CallKind::ListTotals,
             Call::Inventory(InventoryRequest::Garbage(_)) => CallKind::ListGarbagePlaces,
-            Call::Step(Step::Prepare { .. }) => CallKind::Prepare,
-            Call::Step(Step::Store { .. }) => CallKind::Store,
+            Call::Step(ref step) if step.is_prepare() => CallKind::Prepare,
+            Call::Step(_) => CallKind::Store,
         }
     }
 }

@@ -4,19 +4,20 @@ use crate::Cycle;
 use crate::bytes::{Reader, read_string, write_string, write_u64};
 
 const VERSION: u8 = 1;
+const REFUSAL_BYTES: usize = 16;
 
 /// A replica promises a ballot once, so only one proposer gets a majority for it.
 pub type Ballot = u64;
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Content {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Content<O = Vec<u8>> {
     /// This replica or a majority has merged the object of the round.
     #[default]
     Committed,
     /// Committed on the source of a transfer or rebuild. The object may not have arrived yet.
     Inherited,
     Proposed {
-        object: Vec<u8>,
+        object: O,
         /// When the oldest part of the object was read. Two cycles later it may be a ghost.
         cycle: Cycle,
     },
@@ -42,6 +43,77 @@ pub struct Register {
     pub(crate) refusals: Vec<Refusal>,
 }
 
+/// An encoded [`Register`], which a replica stores as it has arrived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RegisterRef<'a> {
+    pub ballot: Ballot,
+    pub key: &'a [u8],
+    content: Content<&'a [u8]>,
+    refusals: &'a [u8],
+    bytes: &'a [u8],
+}
+
+impl<'a> RegisterRef<'a> {
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        Self::read(&mut reader).filter(|_| reader.is_empty())
+    }
+
+    pub(crate) fn read(reader: &mut Reader<'a>) -> Option<Self> {
+        let all = reader.rest();
+        reader.u8().filter(|version| *version == VERSION)?;
+        let (ballot, key) = (reader.u64()?, read_string(reader)?);
+        let count = usize::from(reader.u16()?);
+        let refusals = reader.take(count * REFUSAL_BYTES)?;
+        let content = match reader.u8()? {
+            0 => Content::Committed,
+            1 => Content::Inherited,
+            2 => Content::Proposed { cycle: Cycle(reader.u64()?), object: read_string(reader)? },
+            _ => return None,
+        };
+        let bytes = &all[..all.len() - reader.len()];
+        Some(RegisterRef { ballot, key, content, refusals, bytes })
+    }
+
+    pub fn as_bytes(self) -> &'a [u8] {
+        self.bytes
+    }
+
+    pub fn find_proposal(self) -> Option<&'a [u8]> {
+        if let Content::Proposed { object, .. } = self.content { Some(object) } else { None }
+    }
+
+    pub fn to_register(self) -> Register {
+        let content = match self.content {
+            Content::Committed => Content::Committed,
+            Content::Inherited => Content::Inherited,
+            Content::Proposed { object, cycle } => {
+                Content::Proposed { object: object.into(), cycle }
+            }
+        };
+        let mut reader = Reader::new(self.refusals);
+        let read_refusal = || Some(Refusal { token_hash: reader.u64()?, at: reader.u64()? });
+        let refusals = std::iter::from_fn(read_refusal).collect();
+        Register { ballot: self.ballot, key: self.key.to_vec(), content, refusals }
+    }
+}
+
+/// The bytes of a valid [`Register`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EncodedRegister(Vec<u8>);
+
+impl EncodedRegister {
+    pub fn decode(&self) -> RegisterRef<'_> {
+        RegisterRef::decode(&self.0).unwrap_or_else(|| unreachable!("only a register is encoded"))
+    }
+}
+
+impl From<RegisterRef<'_>> for EncodedRegister {
+    fn from(register: RegisterRef<'_>) -> Self {
+        EncodedRegister(register.bytes.to_vec())
+    }
+}
+
 impl Register {
     pub fn find_proposal(&self) -> Option<(&[u8], Cycle)> {
         match &self.content {
@@ -53,18 +125,17 @@ impl Register {
     /// At least the length of the encoding.
     pub fn estimate_bytes(&self) -> usize {
         let object = self.find_proposal().map_or(0, |(object, _)| object.len());
-        32 + self.key.len() + 16 * self.refusals.len() + object
+        32 + self.key.len() + REFUSAL_BYTES * self.refusals.len() + object
     }
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> EncodedRegister {
         let mut bytes = Vec::with_capacity(self.estimate_bytes());
         self.write(&mut bytes);
-        bytes
+        EncodedRegister(bytes)
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader::new(bytes);
-        Self::read(&mut reader).filter(|_| reader.is_empty())
+        RegisterRef::decode(bytes).map(RegisterRef::to_register)
     }
 
     pub(crate) fn write(&self, into: &mut Vec<u8>) {
@@ -88,22 +159,7 @@ impl Register {
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        reader.u8().filter(|version| *version == VERSION)?;
-        let ballot = reader.u64()?;
-        let key = read_string(reader)?.to_vec();
-        let refusals = (0..reader.u16()?)
-            .map(|_| Some(Refusal { token_hash: reader.u64()?, at: reader.u64()? }))
-            .collect::<Option<_>>()?;
-        let content = match reader.u8()? {
-            0 => Content::Committed,
-            1 => Content::Inherited,
-            2 => Content::Proposed {
-                cycle: Cycle(reader.u64()?),
-                object: read_string(reader)?.to_vec(),
-            },
-            _ => return None,
-        };
-        Some(Register { ballot, key, content, refusals })
+        RegisterRef::read(reader).map(RegisterRef::to_register)
     }
 }
 
@@ -117,7 +173,7 @@ mod tests {
         let content = Content::Proposed { object: b"o".to_vec(), cycle: Cycle(5) };
         let refusals = vec![Refusal { token_hash: 3, at: 4 }];
         let register = Register { ballot: 2, key: b"k".to_vec(), content, refusals };
-        let bytes = pin_bytes("register.value", &register.encode());
+        let bytes = pin_bytes("register.value", register.encode().decode().as_bytes());
         assert_eq!(Register::decode(&bytes), Some(register));
         assert!((0..bytes.len()).all(|len| Register::decode(&bytes[..len]).is_none()));
     }

@@ -1,77 +1,143 @@
 //! The messages of rounds, and of the handover of their registers.
 
-use super::register::{Ballot, Register};
+use std::sync::Arc;
+
+use super::register::{Ballot, Register, RegisterRef};
 use crate::Hlc;
 use crate::bytes::{Reader, read_object, read_string, write_object, write_string, write_u64};
+use crate::causality::object::hash_head;
+use crate::causality::replacement::Base;
 
-/// The bits of a promise's last byte, which is left out if it is 0.
+/// The first byte of a step.
+const TAG_PREPARE: u8 = 1;
+const TAG_STORE: u8 = 2;
+
+/// The bits of a promise's flags, which are left out if they are 0.
 const FLAG_TIME_UNSTEADY: u8 = 1;
 const FLAG_HEAD: u8 = 2;
+const FLAG_HASH: u8 = 4;
+const FLAG_SAME: u8 = 8;
 
-/// A request of a proposer. Its key may be another one of the leaf than that of the client.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
-    /// The replica responds with a [`Promise`]. `wants_head` is a last byte 1, or none; release
-    /// 0.2.0 ignores it.
-    Prepare { ballot: Ballot, key: Vec<u8>, wants_head: bool },
+/// A request of a proposer, borrowed from its bytes. Its key may be another one of the leaf than that of
+/// the client. Release 0.2.0 ignores `wish` and `base`, which come last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step<'a> {
+    /// The replica responds with a [`Promise`].
+    Prepare { ballot: Ballot, key: &'a [u8], wish: Wish },
     /// Accept or commit: the replica merges the object, if any, and then stores the register.
-    Store { register: Register, object: Option<Vec<u8>> },
+    Store { register: RegisterRef<'a>, object: Option<&'a [u8]>, base: Option<Base> },
 }
 
-impl Step {
-    pub fn ballot(&self) -> Ballot {
+/// What a promise may have in place of the whole copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Wish {
+    pub wants_head: bool,
+    /// The proposer has a copy whose head has this [hash](hash_head).
+    pub known: Option<u64>,
+}
+
+impl<'a> Step<'a> {
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let reader = &mut Reader::new(bytes);
+        match reader.u8()? {
+            TAG_PREPARE => {
+                let (ballot, key) = (reader.u64()?, read_string(reader)?);
+                let wish = Wish { wants_head: reader.u8() == Some(1), known: reader.u64() };
+                Some(Step::Prepare { ballot, key, wish })
+            }
+            TAG_STORE => Some(Step::Store {
+                register: RegisterRef::read(reader)?,
+                object: Some(read_string(reader)?).filter(|object| !object.is_empty()),
+                base: reader.u64().map(|head| Base { head, sum: reader.u64() }),
+            }),
+            _ => None,
+        }
+    }
+
+    /// Whether the bytes begin like those of a step.
+    #[inline]
+    pub fn has_tag(bytes: &[u8]) -> bool {
+        matches!(bytes, [TAG_PREPARE | TAG_STORE, ..])
+    }
+
+    pub fn ballot(self) -> Ballot {
         match self {
-            Step::Prepare { ballot, .. } => *ballot,
+            Step::Prepare { ballot, .. } => ballot,
             Step::Store { register, .. } => register.ballot,
         }
     }
 
-    pub fn key(&self) -> &[u8] {
+    pub fn key(self) -> &'a [u8] {
         match self {
             Step::Prepare { key, .. } => key,
-            Step::Store { register, .. } => &register.key,
+            Step::Store { register, .. } => register.key,
         }
     }
 
-    pub fn name(&self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Step::Prepare { .. } => "prepare",
             Step::Store { register, .. } if register.find_proposal().is_some() => "accept",
             Step::Store { .. } => "commit",
         }
     }
+}
 
-    /// At least the length of the encoding.
-    pub fn estimate_bytes(&self) -> usize {
-        match self {
-            Step::Prepare { key, .. } => 13 + key.len(),
-            Step::Store { register, object } => {
-                register.estimate_bytes() + object.as_ref().map_or(0, Vec::len)
+/// The bytes of a valid [`Step`], which the requests to all replicas share.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EncodedStep(Arc<Vec<u8>>);
+
+impl EncodedStep {
+    pub fn prepare(ballot: Ballot, key: &[u8], wish: Wish) -> Self {
+        let mut bytes = Vec::with_capacity(22 + key.len());
+        bytes.push(TAG_PREPARE);
+        write_u64(ballot, &mut bytes);
+        write_string(key, &mut bytes);
+        if wish != Wish::default() {
+            bytes.push(wish.wants_head.into());
+            wish.known.into_iter().for_each(|hash| write_u64(hash, &mut bytes));
+        }
+        EncodedStep(Arc::new(bytes))
+    }
+
+    pub fn store(register: &Register, object: Option<&[u8]>, base: Option<Base>) -> Self {
+        let capacity = 21 + register.estimate_bytes() + object.map_or(0, <[u8]>::len);
+        let mut bytes = Vec::with_capacity(capacity);
+        bytes.push(TAG_STORE);
+        register.write(&mut bytes);
+        write_object(object, &mut bytes);
+        if let Some(Base { head, sum }) = base {
+            [Some(head), sum].into_iter().flatten().for_each(|it| write_u64(it, &mut bytes));
+        }
+        EncodedStep(Arc::new(bytes))
+    }
+
+    /// `None` unless the bytes are a step.
+    pub fn copy_from(bytes: &[u8]) -> Option<Self> {
+        Step::decode(bytes).map(|_| EncodedStep(Arc::new(bytes.to_vec())))
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub fn is_prepare(&self) -> bool {
+        self.0[0] == TAG_PREPARE
+    }
+
+    pub fn decode(&self) -> Step<'_> {
+        Step::decode(&self.0).unwrap_or_else(|| unreachable!("each constructor writes a step"))
+    }
+}
+
+impl From<Step<'_>> for EncodedStep {
+    fn from(step: Step<'_>) -> Self {
+        match step {
+            Step::Prepare { ballot, key, wish } => Self::prepare(ballot, key, wish),
+            Step::Store { register, object, base } => {
+                Self::store(&register.to_register(), object, base)
             }
         }
-    }
-
-    pub fn write(&self, into: &mut Vec<u8>) {
-        match self {
-            Step::Prepare { ballot, key, wants_head } => {
-                write_u64(*ballot, into);
-                write_string(key, into);
-                into.extend(wants_head.then_some(1));
-            }
-            Step::Store { register, object } => {
-                register.write(into);
-                write_object(object.as_deref(), into);
-            }
-        }
-    }
-
-    pub fn read_prepare(reader: &mut Reader<'_>) -> Option<Self> {
-        let (ballot, key) = (reader.u64()?, read_string(reader)?.to_vec());
-        Some(Step::Prepare { ballot, key, wants_head: reader.u8() == Some(1) })
-    }
-
-    pub fn read_store(reader: &mut Reader<'_>) -> Option<Self> {
-        Some(Step::Store { register: Register::read(reader)?, object: read_object(reader)? })
     }
 }
 
@@ -80,20 +146,40 @@ impl Step {
 pub struct Promise {
     pub register: Register,
     pub copy: Option<Vec<u8>>,
+    pub extent: Extent,
     /// See [`Promises::highest`](crate::consensus::Promises::highest).
     pub highest: Ballot,
     pub wall_micros: u64,
     pub stable_point: Hlc,
     /// See [`TokenClock`](crate::causality::token_clock::TokenClock).
     pub is_time_unsteady: bool,
-    /// The copy is a [head](crate::causality::replacement), as the prepare has allowed.
-    pub is_head: bool,
+}
+
+/// How much of its copy a promise has. Less than the whole needs a [`Wish`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Extent {
+    #[default]
+    Whole,
+    /// A [head](crate::causality::replacement). `hash` is the [`hash_head`] of the whole copy, if the
+    /// replica has read that.
+    Head { hash: Option<u64> },
+    /// Nothing: the copy is the one that the proposer knows.
+    Same,
 }
 
 impl Promise {
     /// At least the length of the encoding.
     pub fn estimate_bytes(&self) -> usize {
-        32 + self.register.estimate_bytes() + self.copy.as_ref().map_or(0, Vec::len)
+        40 + self.register.estimate_bytes() + self.copy.as_ref().map_or(0, Vec::len)
+    }
+
+    /// The [`hash_head`] of the replica's copy, if it has one and the promise tells.
+    pub fn find_hash(&self) -> Option<u64> {
+        match self.extent {
+            Extent::Whole => self.copy.as_deref().map(|copy| hash_head(Some(copy))),
+            Extent::Head { hash } => hash,
+            Extent::Same => None,
+        }
     }
 
     pub fn write(&self, into: &mut Vec<u8>) {
@@ -102,9 +188,15 @@ impl Promise {
         for number in [self.highest, self.wall_micros, self.stable_point.0] {
             write_u64(number, into);
         }
-        let flags = (u8::from(self.is_time_unsteady) * FLAG_TIME_UNSTEADY)
-            | (u8::from(self.is_head) * FLAG_HEAD);
+        let (of_extent, hash) = match self.extent {
+            Extent::Whole => (0, None),
+            Extent::Head { hash: None } => (FLAG_HEAD, None),
+            Extent::Head { hash } => (FLAG_HEAD | FLAG_HASH, hash),
+            Extent::Same => (FLAG_SAME, None),
+        };
+        let flags = (u8::from(self.is_time_unsteady) * FLAG_TIME_UNSTEADY) | of_extent;
         into.extend((flags != 0).then_some(flags));
+        hash.into_iter().for_each(|hash| write_u64(hash, into));
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
@@ -112,14 +204,20 @@ impl Promise {
         let (register, copy) = (Register::read(reader)?, read_object(reader)?);
         let [highest, wall_micros, stable_point] = [reader.u64()?, reader.u64()?, reader.u64()?];
         let flags = reader.u8().unwrap_or(0);
+        let hash = if flags & FLAG_HASH != 0 { Some(reader.u64()?) } else { None };
+        let extent = match flags {
+            _ if flags & FLAG_SAME != 0 => Extent::Same,
+            _ if flags & FLAG_HEAD != 0 => Extent::Head { hash },
+            _ => Extent::Whole,
+        };
         Some(Promise {
             register,
             copy,
+            extent,
             highest,
             wall_micros,
             stable_point: Hlc(stable_point),
             is_time_unsteady: flags & FLAG_TIME_UNSTEADY != 0,
-            is_head: flags & FLAG_HEAD != 0,
         })
     }
 }

@@ -125,8 +125,9 @@ impl<E: NodeEnv> NodeCore<E> {
 
     /// Passes the open batches on if one of them may be for this executor.
     pub fn flush_own_messages(&self) {
-        if self.coordination.is_some() {
-            self.with_shard(Shard::flush_messages);
+        if let (Some(coordination), Some(shard)) = (&self.coordination, &self.shard) {
+            coordination.flush_batches();
+            shard.flush_messages();
         }
     }
 

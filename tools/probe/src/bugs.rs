@@ -377,6 +377,10 @@ crate::named_enum! {
         ScriptRunsTwice = "script-runs-twice",
         /// A round uses the head of an object although its value stays as a sibling.
         HeadOutlastsRound = "head-outlasts-round",
+        /// A promise confirms the proposer's copy without comparing it with its own.
+        PromiseConfirmsAnyCopy = "promise-confirms-any-copy",
+        /// A proposer takes the response to an earlier step for that to its current one.
+        StepAnswerCountsForNext = "step-answer-counts-for-next",
         /// A write to all replicas holds up the other rounds of its leaf while one replica is slow.
         WideWriteHoldsTurn = "wide-write-holds-turn",
         /// A new value takes the memory of one whose successor is not committed yet.

@@ -87,6 +87,8 @@ crate::named_enum! {
         BaseMatches = "base-matches",
         /// A summary shows that a copy on disk is the base of a record.
         ColdBaseMatches = "cold-base-matches",
+        /// A promise confirms the proposer's copy by the summary of one on disk.
+        ColdPromiseConfirms = "cold-promise-confirms",
         /// A summary shows that a copy on disk equals that of a read's coordinator.
         ColdCopyMatches = "cold-copy-matches",
         /// A write replaces a blob of which it has read only the head.

@@ -7,7 +7,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{FORWARD_TIMEOUT, Phase, Proposer, QUEUE_TIMEOUT};
 use crate::causality::repetition::Repetition;
-use crate::consensus::round::{MAX_CONGESTION_TIME, World};
+use crate::consensus::ballots::MAX_CONGESTION_TIME;
+use crate::consensus::round::World;
 use crate::coordinate::Effect;
 use crate::leaves::leaf_of;
 use crate::rpc::operation::{Operation, Verdict};
@@ -26,7 +27,7 @@ impl Proposer {
         let leader = find_leader(&self.task.key, leaders.clone());
         let is_last = leaders.count() == 1;
         let latest_start = world.now.midpoint(self.deadline);
-        self.latest_start = latest_start;
+        (self.queued_at, self.latest_start) = (world.now, latest_start);
         (self.phase, self.wakes_at) = match leader {
             _ if world.now >= self.deadline => return self.give_up(world, effects),
             _ if self.is_inbound => (Phase::Queued, latest_start),

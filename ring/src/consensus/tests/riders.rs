@@ -46,7 +46,7 @@ fn propose_with_riders(world: &mut World<'_>) -> (Proposer, Register) {
     (0..2).for_each(|it| holder.on_response(NodeId(it), promise(None), world, effects));
     let Some(Effect::Send { request, .. }) = effects.last() else { panic!("no accept") };
     let Step::Store { register, .. } = to_step(request) else { panic!() };
-    (holder, register)
+    (holder, register.to_register())
 }
 
 /// The check must hold, but not with the bug.

@@ -104,9 +104,15 @@ impl<E: NodeEnv> CoordinationHandle<E> {
         self.with_links(conn, |links| links.release_link(conn)).unwrap_or_default()
     }
 
+    pub(in crate::node) fn flush_batches(&self) {
+        self.borrow().flush_batches();
+    }
+
     /// The next link with output.
     pub fn next_dirty(&self) -> Option<ConnId> {
-        self.borrow().lanes_mut().next_dirty()
+        let mut coordination = self.borrow();
+        coordination.flush_batches();
+        coordination.lanes_mut().next_dirty()
     }
 
     /// Appends the output of a link to `into`.

@@ -29,8 +29,14 @@ pub struct Span {
 impl Arena {
     #[inline]
     pub fn push(&mut self, bytes: &[u8]) -> Span {
+        self.push_with(|into| into.extend_from_slice(bytes))
+    }
+
+    /// `write` only appends.
+    #[inline]
+    pub fn push_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Span {
         let start = self.0.len() as u32; // batches are far below 4 GiB
-        self.0.extend_from_slice(bytes);
+        write(&mut self.0);
         Span { start, end: self.0.len() as u32 }
     }
 
@@ -175,7 +181,7 @@ impl BatchedAnswer {
     }
 }
 
-/// The request of another node, as it has arrived.
+/// The request of another node as it has arrived, or a step of a round of this node.
 #[derive(Debug)]
 pub struct InboundRecord {
     /// The id on this node.
@@ -188,10 +194,8 @@ pub struct InboundRecord {
 impl CoreMessage {
     /// Brings the request of another node to a data core, as a control core does.
     pub fn from_record(record: &Record<'_>, deadline: Nanos) -> Self {
-        let mut bytes = Vec::new();
-        record.write(&mut bytes);
         let mut batch = ControlBatch::default();
-        let message = batch.arena.push(&bytes);
+        let message = batch.arena.push_with(|into| record.write(into));
         batch.records.push(InboundRecord { rpc_id: record.rpc_id, deadline, message });
         CoreMessage::Batch(Arc::new(batch))
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use coronet_net::report::{Step, shorten_id};
 use coronet_net::text::format_count;
 use coronet_ring::rpc::operation::Verdict;
+use coronet_ring::rpc::step::Extent;
 use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{CausalContext, Dot, NodeId, ObjectRef};
 
@@ -40,7 +41,9 @@ pub(in crate::node) fn describe_object(object: Option<&[u8]>) -> String {
 pub(in crate::node) fn describe_request(request: &Call) -> String {
     let action = request.kind().action();
     match (request, request.find_hint_target()) {
-        (Call::Step(step), _) => format!("{} with ballot {}", step.name(), step.ballot()),
+        (Call::Step(step), _) => {
+            format!("{} with ballot {}", step.decode().name(), step.decode().ballot())
+        }
         (_, Some(node)) => {
             format!("{action} as the fallback for {}", shorten_id(&node.to_string()))
         }
@@ -60,6 +63,9 @@ pub(in crate::node) fn describe_response(response: &Reply) -> String {
         Reply::Digest(digest) => format!("digest {digest:016x}"),
         Reply::Keys(chunk) => format_count(chunk.count_keys(), "key"),
         Reply::FeedChunk(chunk) => format_count(chunk.entries.len(), "change"),
+        Reply::Promise(promise) if promise.extent == Extent::Same => {
+            "promised: the same copy".to_owned()
+        }
         Reply::Promise(promise) => {
             format!("promised: {}", describe_object(promise.copy.as_deref()))
         }

@@ -1,6 +1,7 @@
 //! Engine keys: the partition, big-endian, and the user key. So a partition is one range of keys.
 
 use coronet_ring::{PartitionId, Subpartition};
+use smallvec::SmallVec;
 
 /// An engine key with the object that is stored under it.
 #[derive(Clone, Copy)]
@@ -13,6 +14,15 @@ pub(super) struct StoredEntry<'a> {
 pub(super) fn write_engine_key(partition: PartitionId, key: &[u8], into: &mut Vec<u8>) {
     into.extend_from_slice(&partition.0.to_be_bytes());
     into.extend_from_slice(key);
+}
+
+/// Allocates only for a long key.
+#[inline]
+pub(super) fn build_engine_key(partition: PartitionId, key: &[u8]) -> SmallVec<u8, 128> {
+    let mut engine_key = SmallVec::new();
+    engine_key.extend(&partition.0.to_be_bytes());
+    engine_key.extend(key);
+    engine_key
 }
 
 /// The partition of an engine key; 0 for a bound of a range that is shorter than 2 bytes.

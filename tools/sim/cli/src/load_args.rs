@@ -83,6 +83,9 @@ pub struct LoadArgs {
     /// Set how many replicas must store a write.
     #[arg(long, value_name = "N|quorum|all", default_value = "quorum", value_parser = parse_quorum)]
     w: Quorum,
+    /// Make the keyspace linearizable, so that each write is a round.
+    #[arg(long)]
+    linearizable: bool,
     /// Measure each window for this many simulated milliseconds.
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=600_000))]
     millis: u32,
@@ -143,6 +146,7 @@ impl LoadArgs {
             value_bytes: self.value_size.into(),
             r: self.r,
             w: self.w,
+            is_linearizable: self.linearizable,
             window: Duration::from_millis(self.millis.into()),
             has_failures: self.failures,
             is_control_shared,

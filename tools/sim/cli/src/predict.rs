@@ -50,6 +50,7 @@ fn to_options(slice: &Slice) -> Result<Options, String> {
         has_failures: false,
         is_control_shared: slice.is_control_shared,
         joining: 0,
+        is_linearizable: false,
         partitions: Some(PARTITIONS),
         replicas: u8::try_from(slice.replicas).ok(),
         storage: Storage {

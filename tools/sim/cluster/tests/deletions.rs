@@ -6,6 +6,7 @@ use coronet_lsm::env::Env;
 use coronet_net::codec::{DeleteBody, Request};
 use coronet_net::{ErrorCode, Op, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
+use coronet_ring::consensus::find_leader;
 use futures_util::future::{join, join_all};
 
 use crate::hot_keys::set_delay;
@@ -85,16 +86,20 @@ fn deletion_on_all_replicas_removes_a_write_that_only_the_slowest_has() {
 fn deletion_on_all_replicas_lets_others_pass_while_one_replica_is_slow() {
     check_trap("N=3", Bug::WideWriteHoldsTurn, |script| {
         let env = &script.world.sim.node_env("clients");
-        (0..10).all(|key| {
+        let nodes = [0, 1, 2].map(|host| script.find_node(host));
+        let is_led_by_first = |key: &u64| {
+            find_leader(key.to_string().as_bytes(), nodes.into_iter()) == Some(nodes[0])
+        };
+        (0..).filter(is_led_by_first).zip(0..10).all(|(key, step)| {
             script.redis(0, &format!("SET {key} old"));
             set_delay(script, 1000);
-            (0..2).for_each(|to| script.world.peer_network.slow_down(2, to, 400));
+            (0..2).for_each(|to| script.world.peer_network.slow_down(2, to, 700));
             let other = async {
                 // It meets the wait for the last promise, or that for the last commit.
-                env.sleep(Duration::from_millis(10 + 100 * key)).await;
+                env.sleep(Duration::from_millis(10 + 150 * step)).await;
                 let sent = env.now();
                 let reply = script.exchange_redis(0, &format!("SET {key} new NX")).await;
-                !reply.starts_with('-') && env.now().since(sent) < Duration::from_millis(150)
+                !reply.starts_with('-') && env.now().since(sent) < Duration::from_millis(320)
             };
             let wide = delete(script, 0, key, Quorum::ALL);
             let (status, has_passed) = script.world.sim.block_on(join(wide, other));

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{KeyListBuf, KeyspaceAction, Request};
+use coronet_net::codec::{KeyListBuf, KeyspaceAction, PutBody, Request};
 use coronet_net::front_end::FrontEndProtocol;
-use coronet_net::{ErrorCode, Quorum, RequestHeader, Status};
+use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_sim::{Faults, Latency};
 use coronet_sim_cluster::cluster::requests::open_socket;
@@ -13,6 +13,7 @@ use coronet_sim_cluster::cluster::world::World;
 use futures_util::future::{join, join_all};
 use tokio::io::AsyncWriteExt;
 
+use crate::hot_keys::set_delay;
 use crate::order::{are_numbers_unique, check_trap, start};
 use crate::script::{START_TIME, Script};
 
@@ -204,4 +205,22 @@ fn change_of_a_keyspace_holds_on_all_reachable_nodes_once_it_is_acknowledged() {
     assert_eq!(script.world.sim.block_on(alter).header.status, Status::Ok);
     (1..3).for_each(|to| script.world.peer_network.slow_down(0, to, 1));
     assert!(are_numbers_unique(script, ["INCR k"; 2]));
+}
+
+#[test]
+fn round_sees_the_plain_write_that_its_own_replica_has_missed() {
+    check_trap("N=3", Bug::PromiseConfirmsAnyCopy, |script| {
+        let increment = Mutation::increment(1).encode();
+        (0..10).all(|number| {
+            let key = format!("counter:{number}");
+            script.redis(1, &format!("INCR {key}"));
+            script.heal();
+            set_delay(script, 1000);
+            script.world.peer_network.slow_down(2, 0, 500);
+            let body = PutBody { key: key.as_bytes(), context: &[], value: &increment };
+            let plain = script.call(2, &Request::Mutate(body), &RequestHeader::new(Op::Mutate, 0));
+            assert_eq!(plain.header.status, Status::Ok);
+            script.redis(0, &format!("INCR {key}")) == "3"
+        })
+    });
 }

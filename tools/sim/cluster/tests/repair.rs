@@ -279,7 +279,18 @@ fn expiring_value_that_an_earlier_release_has_missed_is_repaired_after_the_upgra
 /// A wrong sum would make the next rounds list its leaf.
 #[test]
 fn overwrites_of_cold_keys_leave_nothing_to_repair_also_after_a_power_failure() {
+    overwrite_cold_keys(Script::start_without_stale_nodes(), &[Mark::ColdBaseMatches]);
+}
+
+#[test]
+fn ordered_overwrites_of_cold_keys_read_one_disk_and_leave_nothing_to_repair() {
     let mut script = Script::start_without_stale_nodes();
+    script.alter_default_keyspace(&[("linearizable", "yes")]);
+    overwrite_cold_keys(script, &[Mark::ColdPromiseConfirms, Mark::ColdBaseMatches]);
+}
+
+/// Each of the marks must spare a third of the overwrites a read.
+fn overwrite_cold_keys(mut script: Script, marks: &[Mark]) {
     let watch = Watch::start(None);
     let keys = build_keys("cold", 300);
     for round in 0..4 {
@@ -288,7 +299,7 @@ fn overwrites_of_cold_keys_leave_nothing_to_repair_also_after_a_power_failure() 
             script.write(usize::from(round % 3), &put, None);
         }
     }
-    assert!(watch.marks()[&Mark::ColdBaseMatches] > 300);
+    assert!(marks.iter().all(|mark| watch.marks()[mark] > 300), "{:?}", watch.marks());
     script.world.run_for(START_TIME);
     script.while_stopped(&[2], |_| ());
     script.settle();

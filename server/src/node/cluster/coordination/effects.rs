@@ -9,7 +9,7 @@ use coronet_ring::Replication;
 use coronet_ring::consensus::{Proposer, World};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::rpc::{CallKind, CoordinationError, ReplicaError, Reply};
+use coronet_ring::rpc::{Call, CallKind, CoordinationError, ReplicaError, Reply};
 
 use super::Coordination;
 use super::explain::ExplainedTurn;
@@ -148,17 +148,19 @@ impl<E: NodeEnv> Coordination<E> {
         }
     }
 
+    fn must_yield(&self, id: u64, leaf: Leaf) -> bool {
+        let now = to_micros(self.env.now());
+        let find_oldest = || self.requests.find_proposer(self.turns.find_oldest_waiting(leaf)?);
+        self.requests.find_proposer(id).is_some_and(|it| it.can_yield_turn(now))
+            && find_oldest().is_some_and(|it| it.is_held_up(now))
+            && !seeded(Bug::WideWriteHoldsTurn)
+    }
+
     fn step_coordinator(&mut self, id: u64, input: Input) -> Vec<Effect> {
         let now = self.env.now();
         let Some(info) = self.requests.get(id) else { return Vec::new() };
         if let Some(leaf) = info.leaf {
-            let yields = matches!(input, Input::Tick)
-                && self.turns.has_waiting((info.keyspace, leaf))
-                && self
-                    .requests
-                    .find_proposer(id)
-                    .is_some_and(|it| it.can_yield_turn(to_micros(now)))
-                && !seeded(Bug::WideWriteHoldsTurn);
+            let yields = matches!(input, Input::Tick) && self.must_yield(id, (info.keyspace, leaf));
             return self.step_proposer(id, if yields { Cue::Yield } else { Cue::Input(input) });
         }
         let replication = Replication::new(info.keyspace, info.n);
@@ -176,6 +178,11 @@ impl<E: NodeEnv> Coordination<E> {
         let mut queue = VecDeque::from(effects);
         while let Some(effect) = queue.pop_front() {
             match effect {
+                Effect::Send { to, request: Call::Step(step) } => {
+                    if let Err(error) = self.send_step(id, to, step) {
+                        queue.extend(self.step_coordinator(id, Input::of_step(to, error.into())));
+                    }
+                }
                 Effect::Send { to, request } => {
                     let Some(partition) = self.requests.find_partition(id, &request) else {
                         continue;
@@ -222,8 +229,8 @@ impl<E: NodeEnv> Coordination<E> {
                 }
                 Effect::Done => {
                     self.round_window.end_round(id);
-                    for rpc in self.requests.finish_request(id) {
-                        self.record_latency(rpc.node, rpc.sent_at);
+                    for (node, sent_at) in self.requests.finish_request(id) {
+                        self.record_latency(node, sent_at);
                     }
                 }
             }

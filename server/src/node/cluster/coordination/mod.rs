@@ -11,8 +11,9 @@
 //! in total or 64 MiB without a reply, a request is refused as "busy", and so is a read whose
 //! copies exceed the 512 MiB. [`admission`] checks the requests of other nodes. Healthy requests
 //! need no coordinator: they take the [`fast`] path. The proposers of conditional operations
-//! wait for their [`turns`] and for the [`round_window`], or ride with one that has both. The
-//! [`forwarders`] of such operations learn whether these still wait.
+//! wait for their [`turns`] and for the [`round_window`], or ride with one that has both. Their
+//! [`steps`] share the batches of the fast path. The [`forwarders`] of such operations learn whether
+//! these still wait.
 //!
 //! Guarantees: a client request gets one outcome. Only the node that got a request can respond to
 //! it. An RPC of a background job ends with its response, its timeout or its link. Coordination
@@ -32,6 +33,7 @@ mod refused_hints;
 mod requests;
 mod rpc;
 mod secondaries;
+mod steps;
 mod turns;
 
 use std::collections::VecDeque;
@@ -108,6 +110,8 @@ pub(super) struct Coordination<E: NodeEnv> {
     fast_requests: OwnRequests<E>,
     inbound_records: InboundRecords<E>,
     outbox: Outbox<ControlBatch>,
+    /// Reused for the responses to steps that arrive together, each with its RPC id.
+    step_replies: Vec<(u64, Reply)>,
     latencies: Latencies,
     refused_hints: RefusedHints,
     departures: Departures,
@@ -128,6 +132,7 @@ impl<E: NodeEnv> Coordination<E> {
             fast_requests: OwnRequests::new(env.clone(), partition_map.cores()),
             inbound_records: InboundRecords::new(env.clone(), control, partition_map),
             outbox: Outbox::new(partition_map.cores().into()),
+            step_replies: Vec::new(),
             env,
             me: config.node_id(),
             partition_map,
@@ -341,6 +346,11 @@ impl<E: NodeEnv> Coordination<E> {
             self.handle_input(id, Input::NodeFailed(node));
         }
         self.refuse_queued(abandoned);
+    }
+
+    /// Sends the steps for this node's data cores, which wait so that they share batches.
+    pub(super) fn flush_batches(&mut self) {
+        self.outbox.flush(&self.env);
     }
 
     /// Notifies the shell of output. Returns whether the caller must start the timer task.

@@ -1,9 +1,13 @@
 //! The requests that a control core coordinates, their timers and their pending RPCs.
 
+mod proposers;
+
+pub(super) use proposers::Cue;
+
 use std::collections::BTreeSet;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::consensus::{Fate, Proposer, World};
+use coronet_ring::consensus::Proposer;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::feed::FeedCoordinator;
@@ -18,6 +22,7 @@ use smallvec::SmallVec;
 
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::rpc::OutgoingRequest;
+use super::steps::SentSteps;
 use crate::node::cluster::peers::{LaneId, MAX_QUEUED_BYTES};
 use crate::node::counters::CoordinationCounters;
 use crate::node::map::{Map, new_map};
@@ -83,6 +88,7 @@ struct RunningRequest {
     /// The key of the request's entry in [`Coordinators::timers`].
     next_tick: Option<Micros>,
     pending_rpcs: SmallVec<u64, 4>,
+    steps: SentSteps,
     /// Approximate size of the key, the value and the received copies.
     bytes: usize,
     /// Size of the client's request until it has its reply, then 0.
@@ -113,17 +119,10 @@ pub(super) enum Input {
     Tick,
 }
 
-/// What makes a proposer act.
-pub(super) enum Cue {
-    Input(Input),
-    Turn,
-    Yield,
-    Fate(Fate),
-}
-
-impl Coordinator {
-    fn as_proposer(&mut self) -> Option<&mut Proposer> {
-        if let Coordinator::Consensus(proposer) = self { Some(proposer) } else { None }
+impl Input {
+    /// Only the coordinators of listings and feeds look at the partition.
+    pub(super) fn of_step(from: NodeId, response: Reply) -> Self {
+        Input::Response { from, partition: PartitionId::NONE, response }
     }
 }
 
@@ -205,16 +204,21 @@ impl Coordinators {
         self.bytes += bytes;
         self.unanswered_bytes += bytes;
         self.watches += usize::from(matches!(coordinator, Coordinator::Feed(_)));
+        // A proposer gets its first tick at once.
+        let needs_timer = !matches!(coordinator, Coordinator::Consensus(_));
         let request = RunningRequest {
             info,
             coordinator,
             next_tick: None,
             pending_rpcs: SmallVec::new(),
+            steps: SentSteps::default(),
             bytes,
             unanswered_bytes: bytes,
         };
         self.running.insert(id, Box::new(request));
-        self.update_timer(id);
+        if needs_timer {
+            self.update_timer(id);
+        }
     }
 
     pub(super) fn get(&self, id: u64) -> Option<&RequestInfo> {
@@ -238,8 +242,8 @@ impl Coordinators {
         request.info.reply_to.take()
     }
 
-    /// Removes a request. Returns its RPCs without a response.
-    pub(super) fn finish_request(&mut self, id: u64) -> Vec<PendingRpc> {
+    /// Removes a request. Returns the nodes that have not responded, and when they were asked.
+    pub(super) fn finish_request(&mut self, id: u64) -> Vec<(NodeId, Nanos)> {
         self.take_reply_address(id);
         let Some(request) = self.running.remove(&id) else { return Vec::new() };
         self.bytes -= request.bytes;
@@ -247,7 +251,9 @@ impl Coordinators {
         if let Some(at) = request.next_tick {
             self.timers.remove(&(at, id));
         }
-        request.pending_rpcs.iter().filter_map(|rpc_id| self.rpcs.remove(rpc_id)).collect()
+        let rpcs = request.pending_rpcs.iter().filter_map(|rpc_id| self.rpcs.remove(rpc_id));
+        let steps = request.steps.list().iter().map(|step| (step.node, step.sent_at));
+        rpcs.map(|rpc| (rpc.node, rpc.sent_at)).chain(steps).collect()
     }
 
     /// Registers an RPC and returns its id.
@@ -319,9 +325,10 @@ impl Coordinators {
     }
 
     pub(super) fn counters(&self) -> CoordinationCounters {
+        let steps: usize = self.running.values().map(|it| it.steps.list().len()).sum();
         CoordinationCounters {
             requests_running: self.running.len() as u64,
-            rpcs_in_flight: self.rpcs.len() as u64,
+            rpcs_in_flight: (self.rpcs.len() + steps) as u64,
             ..self.counters
         }
     }
@@ -342,6 +349,7 @@ impl Coordinators {
     pub(super) fn is_awaiting(&self, node: NodeId) -> bool {
         let mut sent = self.rpcs.values().filter(|rpc| rpc.node == node);
         sent.any(|rpc| matches!(rpc.purpose, RpcPurpose::Request { .. }))
+            || self.running.values().any(|request| request.steps.is_awaiting(node))
     }
 
     pub(super) fn list_unstored_hints(&self) -> impl Iterator<Item = &OutgoingRequest> {
@@ -373,6 +381,10 @@ impl Coordinators {
             {
                 waiting.insert(id);
             }
+        }
+        for (id, request) in self.running.iter_mut().filter(|(_, it)| it.steps.is_awaiting(to)) {
+            request.steps.retain(|node| node != to);
+            waiting.insert(*id);
         }
         waiting.into_iter().collect()
     }
@@ -456,77 +468,6 @@ impl Coordinators {
         }
         self.update_timer(id);
         output
-    }
-
-    pub(super) fn find_proposer(&self, id: u64) -> Option<&Proposer> {
-        let Coordinator::Consensus(it) = &self.running.get(&id)?.coordinator else { return None };
-        Some(it)
-    }
-
-    pub(super) fn find_proposer_mut(&mut self, id: u64) -> Option<&mut Proposer> {
-        self.running.get_mut(&id)?.coordinator.as_proposer()
-    }
-
-    /// See [`Proposer::take_rider`].
-    pub(super) fn offer_ride(&mut self, id: u64, rider: u64, now: Micros) -> bool {
-        let both = self.running.get_disjoint_mut([&id, &rider]);
-        let [Some(holder), Some(other)] = both.map(|it| it?.coordinator.as_proposer()) else {
-            return false;
-        };
-        holder.take_rider(rider, other, now)
-    }
-
-    pub(super) fn step_proposer(
-        &mut self,
-        id: u64,
-        cue: Cue,
-        world: &mut World<'_>,
-    ) -> Vec<Effect> {
-        let mut effects = self.take_effect_buffer();
-        let Some(request) = self.running.get_mut(&id) else { return effects };
-        let Some(proposer) = request.coordinator.as_proposer() else { return effects };
-        let is_tick = matches!(cue, Cue::Input(Input::Tick) | Cue::Yield);
-        match cue {
-            Cue::Turn => proposer.take_turn(world, &mut effects),
-            Cue::Yield => proposer.yield_turn(world, &mut effects),
-            Cue::Fate(fate) => proposer.end_ride(fate, world, &mut effects),
-            Cue::Input(Input::Tick) => proposer.tick(world, &mut effects),
-            Cue::Input(Input::NodeFailed(node)) => {
-                proposer.on_response(node, None, world, &mut effects)
-            }
-            Cue::Input(Input::Response { from, response, .. }) => {
-                let bytes = response.count_object_bytes();
-                let has_room = bytes == 0 || self.bytes.saturating_add(bytes) <= MAX_RUNNING_BYTES;
-                if has_room {
-                    request.bytes += bytes;
-                    self.bytes += bytes;
-                }
-                proposer.on_response(from, has_room.then_some(response), world, &mut effects);
-            }
-        }
-        // Most rounds end before their first timer, and an early tick does no harm.
-        let timers = request.next_tick.zip(proposer.next_tick());
-        let keeps_timer = !is_tick && timers.is_some_and(|(set, needed)| set <= needed);
-        if effects.iter().any(|effect| matches!(effect, Effect::Send { .. })) {
-            let is_asked = |node: NodeId| {
-                effects.iter().any(|it| matches!(it, Effect::Send { to, .. } if *to == node))
-            };
-            request.pending_rpcs.retain(|rpc_id| {
-                let node = self.rpcs.get(rpc_id).map(|rpc| rpc.node);
-                let is_awaited = node.is_some_and(|it| proposer.is_awaiting(it) && !is_asked(it));
-                if !is_awaited {
-                    self.rpcs.remove(rpc_id);
-                }
-                is_awaited
-            });
-            let (topology, cycle) = proposer.basis();
-            request.info.topology = Some(topology);
-            request.info.cycle = cycle;
-        }
-        if !keeps_timer {
-            self.update_timer(id);
-        }
-        effects
     }
 
     fn update_timer(&mut self, id: u64) {

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::record::{Answer, Record};
+use coronet_net::peer::record::{Answer, Record, RecordAction};
 use coronet_net::peer::{PeerMessage, identify_reply};
 use coronet_probe::Promotion;
+use coronet_ring::rpc::step::EncodedStep;
 use coronet_ring::rpc::{Call, CallKind, Durability, ReplicaError, Reply};
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
@@ -16,8 +17,9 @@ use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Input, RequestInfo};
 use super::{Coordination, CoordinationEvent};
 use crate::node::cluster::peers::{InboundRequest, LaneId, compute_timeout_micros, limit_response};
-use crate::node::message::{ConsensusRequest, DataBatch, MAX_RECORD_BYTES};
-use crate::node::{ConnId, CoreMessage, NodeEnv, PartitionHint, ShardRequest, to_micros};
+use crate::node::message::fast_id::FastId;
+use crate::node::message::{ConsensusRequest, DataBatch, InboundRecord, MAX_RECORD_BYTES};
+use crate::node::{ConnId, CoreMessage, NodeEnv, PartitionHint, ShardRequest, to_micros, to_nanos};
 
 /// Two windows of large writes. Beyond this, a large hint waits as if its data core had refused it.
 const MAX_UNSTORED_HINT_BYTES: usize = 32 << 20;
@@ -83,14 +85,15 @@ pub fn build_merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> Call {
     Call::Merge { object, durability: Durability::Durable, hint_for }
 }
 
+#[inline]
+fn is_step(rpc_id: u64) -> bool {
+    matches!(FastId::decode(rpc_id), Some(FastId::Step { .. }))
+}
+
 /// Feed reads and lookaheads scan and a leader queues, so their latency says nothing of a GET.
 fn can_predict_reads(kind: CallKind, response: &Reply) -> bool {
     match kind {
-        CallKind::Prepare
-        | CallKind::Store
-        | CallKind::Forward
-        | CallKind::Decide
-        | CallKind::Delegate => false,
+        CallKind::Forward | CallKind::Decide | CallKind::Delegate => false,
         CallKind::ReadFeed => matches!(response, Reply::Refused(_)),
         CallKind::List => !matches!(response, Reply::Keys(chunk) if !chunk.ahead.is_empty()),
         _ => true,
@@ -148,6 +151,68 @@ impl<E: NodeEnv> Coordination<E> {
         sent
     }
 
+    /// [`Self::send_request`] for a step of a proposer. A small one reaches the data core in a batch.
+    pub(super) fn send_step(
+        &mut self,
+        id: u64,
+        to: NodeId,
+        step: EncodedStep,
+    ) -> Result<(), ReplicaError> {
+        let now = self.env.now();
+        let Some((rpc_id, info)) = self.requests.add_step(id, to, now) else { return Ok(()) };
+        let RequestInfo { keyspace, partition, cycle, .. } = *info;
+        let deadline = to_nanos(info.deadline);
+        let topology = info.topology.unwrap_or_else(|| self.replica_sets.version());
+        let record = Record {
+            rpc_id,
+            topology,
+            timeout_us: compute_timeout_micros(deadline, now),
+            cycle,
+            keyspace,
+            partition,
+            key: &info.key,
+            action: RecordAction::Step(step.as_bytes()),
+            head: None,
+            sum: None,
+        };
+        if to != self.me {
+            let lane = self.lanes.choose_lane(to, partition);
+            let sent = self.lanes[lane].links_mut().send_request(
+                to,
+                |into| record.write(into),
+                Some(deadline),
+            );
+            if sent.is_err() {
+                self.requests.remove_step(rpc_id, to);
+            }
+            return sent;
+        }
+        if step.as_bytes().len() <= MAX_RECORD_BYTES && Promotion::has_fast_path() {
+            let batch = self.outbox.open_batch(&self.env, self.partition_map.core_of(partition));
+            let message = batch.arena.push_with(|into| record.write(into));
+            batch.records.push(InboundRecord { rpc_id, deadline, message });
+        } else {
+            let (key, deadline, request) = (info.key.clone(), Some(deadline), Call::Step(step));
+            self.send_to_shard(ShardRequest {
+                rpc_id,
+                keyspace,
+                partition,
+                key,
+                deadline,
+                topology,
+                cycle,
+                request,
+            });
+        }
+        Ok(())
+    }
+
+    fn on_step_reply(&mut self, from: NodeId, rpc_id: u64, reply: Reply) {
+        if let Some(id) = self.requests.remove_step(rpc_id, from) {
+            self.handle_input(id, Input::of_step(from, reply));
+        }
+    }
+
     /// Handles the records and answers of the fast path; all other messages become link events.
     pub fn receive(&mut self, conn: ConnId, bytes: &[u8]) {
         let find_sender = |lane| Some((lane, self.lanes[lane].links().sender(conn)?));
@@ -164,8 +229,15 @@ impl<E: NodeEnv> Coordination<E> {
         let room = if Promotion::has_fast_path() { self.lanes[lane].count_room(from) } else { 0 };
         let mut started = 0;
         let mut first_sent_at = None;
+        let mut step_replies = std::mem::take(&mut self.step_replies);
+        // A step does not overtake the one before it.
+        let mut has_general_step = false;
         self.lanes[lane].links_mut().receive_with(conn, bytes, &mut |message| {
             if let Some((rpc_id, answer)) = Answer::parse(message) {
+                if let Some(answer) = answer.filter(|_| is_step(rpc_id)) {
+                    step_replies.push((rpc_id, answer.to_step_reply()));
+                    return true;
+                }
                 if answer.is_none() && self.fast_requests.take_report(from, rpc_id, message) {
                     return true;
                 }
@@ -174,10 +246,13 @@ impl<E: NodeEnv> Coordination<E> {
                 first_sent_at = first_sent_at.or(sent_at);
                 return sent_at.is_some();
             }
-            let has_room = started < room && message.len() <= MAX_RECORD_BYTES;
+            let has_room = started < room
+                && message.len() <= MAX_RECORD_BYTES
+                && !(has_general_step && Record::is_step(message));
             let Some(record) =
                 Record::parse(message).filter(|it| has_room && self.admission.can_route(it))
             else {
+                has_general_step |= Record::is_step(message);
                 return false;
             };
             self.inbound_records.route_record(origin, &record, message, &mut self.outbox);
@@ -193,6 +268,10 @@ impl<E: NodeEnv> Coordination<E> {
         while let Some(rpc_id) = self.inbound_records.find_excess() {
             self.promote(rpc_id);
         }
+        for (rpc_id, reply) in step_replies.drain(..) {
+            self.on_step_reply(from, rpc_id, reply);
+        }
+        self.step_replies = step_replies;
     }
 
     /// The requests and answers of a data core of this node.
@@ -204,6 +283,10 @@ impl<E: NodeEnv> Coordination<E> {
                 continue;
             }
             let answer = answer.resolve(&batch.arena);
+            if is_step(rpc_id) {
+                self.on_step_reply(self.me, rpc_id, answer.to_step_reply());
+                continue;
+            }
             let arrival = Arrival { from: self.me, rpc_id, answer: Some(answer), now };
             if self.fast_requests.take_answer(arrival, &mut self.outbox).is_none() {
                 self.on_response(self.me, rpc_id, answer.to_reply());
@@ -273,8 +356,9 @@ impl<E: NodeEnv> Coordination<E> {
         self.requests.drop_inbound_rpcs(lane, from) + self.lanes[lane].inbound_mut().remove(from)
     }
 
-    fn send_to_shard(&self, request: ShardRequest) {
+    fn send_to_shard(&mut self, request: ShardRequest) {
         let core = self.partition_map.core_of(request.partition);
+        self.outbox.flush_to(&self.env, core);
         self.env.send(core, CoreMessage::ShardRequest(request));
     }
 
@@ -308,6 +392,9 @@ impl<E: NodeEnv> Coordination<E> {
 
     /// A response from another node, or from a data core of this one (`from` is this node).
     pub fn on_response(&mut self, from: NodeId, rpc_id: u64, mut response: Reply) {
+        if is_step(rpc_id) {
+            return self.on_step_reply(from, rpc_id, identify_reply(CallKind::Prepare, response));
+        }
         let is_report = matches!(response, Reply::Report(_));
         let is_last = !is_report
             && !matches!(response, Reply::Applied { is_stored: false, .. } | Reply::Waiting);
@@ -375,6 +462,9 @@ impl<E: NodeEnv> Coordination<E> {
     /// A data core will not respond. Another node's coordinator gets no response either: it has to
     /// treat the request as in doubt.
     pub fn on_response_lost(&mut self, rpc_id: u64) {
+        if let Some(id) = self.requests.remove_step(rpc_id, self.me) {
+            return self.handle_input(id, Input::NodeFailed(self.me));
+        }
         self.promote(rpc_id);
         if let Some(rpc) = self.requests.remove_rpc(rpc_id) {
             self.abandon_rpc(rpc);

@@ -1,11 +1,12 @@
 //! What the proposers of a control core share: ballots, and one turn per leaf.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use coronet_ring::consensus::{Ballots, Succession};
 use coronet_ring::{Actor, KeyspaceId, Micros, Subpartition};
 
 use crate::node::NodeEnv;
+use crate::node::map::{Map, new_map};
 use crate::node::scripts::new_interpreter;
 
 /// Further rounds would only wait for the replicas, where their timers would start them again.
@@ -39,10 +40,9 @@ struct Queue {
     waiting: VecDeque<u64>,
 }
 
-#[derive(Default)]
 pub(super) struct Turns {
     ballots: Option<Ballots>,
-    queues: BTreeMap<Leaf, Queue>,
+    queues: Map<Leaf, Queue>,
     gatherings: BTreeSet<(Micros, Leaf)>,
     /// Requests that have got their turn and have not been told yet. Some may have left since.
     granted: VecDeque<(Leaf, u64)>,
@@ -58,6 +58,23 @@ pub(super) struct Turns {
     /// Like `granted`, for inquiries and the requests that they wait for.
     urgent: VecDeque<(Leaf, u64)>,
     was_urgent: bool,
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Turns {
+            ballots: None,
+            queues: new_map(),
+            gatherings: BTreeSet::new(),
+            granted: VecDeque::new(),
+            running: 0,
+            stuck: 0,
+            full_since: None,
+            inquiries: BTreeSet::new(),
+            urgent: VecDeque::new(),
+            was_urgent: false,
+        }
+    }
 }
 
 impl Turns {
@@ -172,10 +189,11 @@ impl Turns {
         !self.granted.is_empty() || !self.urgent.is_empty()
     }
 
-    pub(super) fn has_waiting(&self, leaf: Leaf) -> bool {
-        self.queues.get(&leaf).is_some_and(|queue| !queue.waiting.is_empty())
+    pub(super) fn find_oldest_waiting(&self, leaf: Leaf) -> Option<u64> {
+        self.queues.get(&leaf)?.waiting.front().copied()
     }
 
+    /// In no fixed order.
     pub(super) fn list_holders(&self) -> Vec<u64> {
         let holders = self.queues.values().filter_map(|queue| match queue.turn {
             Turn::HeldBy(id) => Some(id),

@@ -5,6 +5,8 @@ use std::cell::RefMut;
 use coronet_net::peer::record::Answer;
 use coronet_probe::Promotion;
 use coronet_ring::PartitionId;
+use coronet_ring::rpc::Reply;
+use coronet_ring::rpc::step::Promise;
 
 use super::Context;
 use crate::node::message::fast_id::FastId;
@@ -52,6 +54,16 @@ impl<E: NodeEnv> Context<E> {
         }
         let batch = &mut *self.open_batch(ControlId::of_rpc(rpc_id));
         batch.answers.push((rpc_id, BatchedAnswer::new(answer, &mut batch.arena)));
+    }
+
+    /// In a batch, a promise has the form in which other nodes get it.
+    pub fn send_promise(&self, rpc_id: u64, promise: Promise) {
+        if FastId::decode(rpc_id).is_none() || promise.estimate_bytes() >= MIN_COUNTED_BYTES {
+            return self.send_reply(rpc_id, Reply::Promise(promise));
+        }
+        let batch = &mut *self.open_batch(ControlId::of_rpc(rpc_id));
+        let bytes = batch.arena.push_with(|into| promise.write(into));
+        batch.answers.push((rpc_id, BatchedAnswer::Copy(Some(bytes))));
     }
 
     #[inline]

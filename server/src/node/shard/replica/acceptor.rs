@@ -5,18 +5,21 @@ use std::rc::Rc;
 use crate::node::overload::transit;
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
-use coronet_probe::{Bug, seeded};
-use coronet_ring::causality::replacement::{Replacement, cut_head};
+use coronet_probe::{Bug, Mark, Promotion, mark, seeded};
+use coronet_ring::causality::object::hash_head;
+use coronet_ring::causality::replacement::{Base, Replacement, cut_head};
 use coronet_ring::causality::token_clock::TokenClock;
 use coronet_ring::rpc::operation::LoneRound;
-use coronet_ring::rpc::register::{Ballot, Content, Register};
-use coronet_ring::rpc::step::{HandoverRequest, Promise, Step};
+use coronet_ring::rpc::register::{Ballot, Content, EncodedRegister, Register, RegisterRef};
+use coronet_ring::rpc::step::{EncodedStep, Extent, HandoverRequest, Promise, Step, Wish};
 use coronet_ring::rpc::{Durability, ReplicaError, Reply};
-use coronet_ring::{Cycle, Subpartition};
+use coronet_ring::{Cycle, KeyspaceId, Subpartition};
 
-use super::header::CallHeader;
-use super::write::{CopyWriter, RegisterWrite, WriteOptions, replace_replica, update_replica};
-use crate::node::shard::engine_key::write_engine_key;
+use super::write::{
+    CopyWriter, IncomingCopy, RegisterWrite, WriteOptions, replace_replica, update_replica,
+};
+use crate::node::message::MAX_RECORD_BYTES;
+use crate::node::shard::engine_key::build_engine_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{OpenKeyspace, RegisterId, Store};
 use crate::node::{ControlId, ControlMessage, CoreId, NodeEnv};
@@ -25,9 +28,15 @@ use crate::node::{ControlId, ControlMessage, CoreId, NodeEnv};
 const MIN_CUT_BYTES: usize = if cfg!(debug_assertions) { 0 } else { 512 };
 
 /// What a promise shows of this replica's copy.
-enum Shown {
-    Whole(Option<Vec<u8>>),
-    Head(Vec<u8>),
+type Shown = (Option<Vec<u8>>, Extent);
+
+#[derive(Clone, Copy)]
+pub(super) struct StepHeader {
+    pub rpc_id: u64,
+    pub keyspace: KeyspaceId,
+    pub leaf: Subpartition,
+    pub topology: u64,
+    pub cycle: Cycle,
 }
 
 /// This replica in one request.
@@ -46,44 +55,61 @@ impl<E: NodeEnv> Acceptor<E> {
     pub(super) fn new(
         store: &Rc<Store<E>>,
         keyspace: Rc<OpenKeyspace<E>>,
-        request: &CallHeader,
+        request: StepHeader,
     ) -> Self {
-        let CallHeader { rpc_id, topology, cycle, .. } = *request;
-        let leaf = request.subpartition();
+        let StepHeader { rpc_id, leaf, topology, cycle, .. } = request;
         let listings = store.registers().count_listings();
         Acceptor { store: Rc::clone(store), keyspace, leaf, rpc_id, topology, cycle, listings }
     }
 
-    pub(super) fn take_step(self, step: Step) {
-        let store = Rc::clone(&self.store);
+    pub(super) fn take_step(self, step: Step<'_>) {
+        let store = &*self.store;
         if let Err(error) = self.check_vote().and(self.check_key(step.key())) {
             return self.respond(Err(error));
         }
         if !store.registers().has_tree() {
-            return store.context().env().spawn(TaskClass::Foreground, async move {
-                match self.store.registers().create_tree().await {
-                    Ok(()) => self.take_step(step),
-                    Err(error) => self.respond(Err(error)),
+            let step = EncodedStep::from(step);
+            return self.spawn(async move |acceptor| {
+                match acceptor.store.registers().create_tree().await {
+                    Ok(()) => acceptor.take_step(step.decode()),
+                    Err(error) => acceptor.respond(Err(error)),
                 }
             });
         }
-        let id = RegisterId::new(&self.keyspace, self.leaf.partition, step.key());
+        let id = RegisterId::of_leaf(&self.keyspace, self.leaf);
         let ballot = step.ballot();
         match (step, self.promise(ballot)) {
             (_, Err(error)) => self.respond(Err(error)),
-            (Step::Prepare { key, wants_head, .. }, Ok(before)) if before < ballot => {
-                if let Some(promise) = self.find_promise(id, &key, wants_head) {
-                    return self.respond(Ok(promise));
+            (Step::Prepare { key, wish, .. }, Ok(before)) if before < ballot => {
+                let key = build_engine_key(self.leaf.partition, key);
+                if let Some(promise) = self.find_promise(id, &key, wish) {
+                    return store.context().send_promise(self.rpc_id, promise);
                 }
-                store.context().env().spawn(TaskClass::Foreground, async move {
-                    self.respond(self.read_promise(id, &key, wants_head).await);
+                self.spawn(async move |acceptor| {
+                    match acceptor.read_promise(id, &key, wish).await {
+                        Ok(promise) => {
+                            acceptor.store.context().send_promise(acceptor.rpc_id, promise)
+                        }
+                        Err(error) => acceptor.respond(Err(error)),
+                    }
                 });
             }
-            (Step::Store { register, object }, Ok(before)) if can_store(ballot, before) => {
-                self.store_register(id, register, object);
+            (Step::Store { register, object, base }, Ok(before)) if can_store(ballot, before) => {
+                match object {
+                    Some(object) => self.commit_object((id, register), object, base),
+                    None => match store.registers().write(id, register) {
+                        Ok(written) => store.queue_response(written, self.rpc_id),
+                        Err(error) => self.respond(Err(error)),
+                    },
+                }
             }
             _ => self.respond(Ok(Reply::Outbid(store.registers().highest_ballot()))),
         }
+    }
+
+    fn spawn(self, task: impl AsyncFnOnce(Self) + 'static) {
+        let store = Rc::clone(&self.store);
+        store.context().env().spawn(TaskClass::Foreground, async move { task(self).await });
     }
 
     fn respond(&self, result: Result<Reply, ReplicaError>) {
@@ -116,18 +142,12 @@ impl<E: NodeEnv> Acceptor<E> {
         self.store.check_cycle(self.cycle)
     }
 
-    fn to_engine_key(&self, key: &[u8]) -> Vec<u8> {
-        let mut engine_key = Vec::with_capacity(key.len() + 2);
-        write_engine_key(self.leaf.partition, key, &mut engine_key);
-        engine_key
-    }
-
     fn find_proposer(&self) -> CoreId {
         self.store.context().config().control_layout().address_of(ControlId::of_rpc(self.rpc_id))
     }
 
     /// [`Self::read_promise`], if that would wait for no read, no sync and no room.
-    fn find_promise(&self, id: RegisterId, key: &[u8], wants_head: bool) -> Option<Reply> {
+    fn find_promise(&self, id: RegisterId, key: &[u8], wish: Wish) -> Option<Promise> {
         let store = &self.store;
         let has_room = |object: Option<&[u8]>| {
             transit::has_room(store.context().env(), object, || self.find_proposer())
@@ -135,17 +155,24 @@ impl<E: NodeEnv> Acceptor<E> {
         let register = store.registers().find_durable(id)?;
         has_room(register.find_proposal().map(|(object, _)| object)).then_some(())?;
         let show = |stored: Option<&[u8]>| {
-            let whole = || has_room(stored).then(|| Shown::Whole(stored.map(<[u8]>::to_vec)));
-            try_cut_head(stored, wants_head).or_else(whole)
+            let whole = || has_room(stored).then(|| (stored.map(<[u8]>::to_vec), Extent::Whole));
+            try_shorten(stored, wish).or_else(whole)
         };
-        let (tree, key) = (&self.keyspace.tree, self.to_engine_key(key));
+        let tree = &self.keyspace.tree;
         // The leaf is durable, so both find the same. But the first caches no row for a write to remove.
-        let read = if wants_head {
-            tree.get_latest_cached(&key, show)
+        let read = if wish.wants_head {
+            tree.get_latest_cached(key, show)
         } else {
-            tree.get_cached(&key, show)
+            tree.get_cached(key, show)
         };
-        let Ok(CachedRead::Done(Some(copy))) = read else { return None };
+        let copy = match read.ok()? {
+            CachedRead::Done(copy) => copy?,
+            CachedRead::NeedsIo(_) => {
+                wish.known.filter(|known| self.keyspace.confirm_head(key, *known))?;
+                mark(Mark::ColdPromiseConfirms);
+                (None, Extent::Same)
+            }
+        };
         Some(self.build_promise(register, copy, store.dots().read_token_clock()))
     }
 
@@ -155,73 +182,104 @@ impl<E: NodeEnv> Acceptor<E> {
         &self,
         id: RegisterId,
         key: &[u8],
-        wants_head: bool,
-    ) -> Result<Reply, ReplicaError> {
+        wish: Wish,
+    ) -> Result<Promise, ReplicaError> {
         let store = &self.store;
         let register = store.registers().read(id).await?;
         let clock = store.dots().read_token_clock();
-        store.engine().sync_wal().await.map_err(|error| to_replica_error(&error))?;
+        if !store.registers().is_durable(id) {
+            store.engine().sync_wal().await.map_err(|error| to_replica_error(&error))?;
+        }
         let control = self.find_proposer();
         let proposal = register.find_proposal().map(|(object, _)| object);
         if !transit::has_room(store.context().env(), proposal, || control) {
             return Err(ReplicaError::Busy);
         }
-        let copy = self.read_copy(&self.to_engine_key(key), wants_head).await;
-        let copy = copy.map_err(|error| to_replica_error(&error))?;
+        let copy = self.read_copy(key, wish).await.map_err(|error| to_replica_error(&error))?;
         self.check_vote()?;
         Ok(self.build_promise(register, copy, clock))
     }
 
-    async fn read_copy(&self, key: &[u8], wants_head: bool) -> coronet_lsm::Result<Shown> {
+    async fn read_copy(&self, key: &[u8], wish: Wish) -> coronet_lsm::Result<Shown> {
         let tree = &self.keyspace.tree;
-        if wants_head && let Some(head) = tree.find_head(key).await? {
-            return Ok(Shown::Head(head));
+        if wish.wants_head
+            && let Some(head) = tree.find_head(key).await?
+        {
+            return Ok((Some(head), Extent::Head { hash: None }));
         }
         let copy = self.store.read_for_core(tree, key, self.find_proposer()).await?;
-        Ok(try_cut_head(copy.as_deref(), wants_head).unwrap_or(Shown::Whole(copy)))
+        Ok(try_shorten(copy.as_deref(), wish).unwrap_or((copy, Extent::Whole)))
     }
 
-    fn build_promise(&self, register: Register, copy: Shown, clock: TokenClock) -> Reply {
-        let mut promise = Promise { register, ..Promise::default() };
-        (promise.copy, promise.is_head) = match copy {
-            Shown::Whole(copy) => (copy, false),
-            Shown::Head(head) => (Some(head), true),
-        };
-        promise.highest = self.store.registers().highest_ballot();
-        promise.wall_micros = clock.wall_micros;
-        promise.is_time_unsteady = clock.is_unsteady;
-        promise.stable_point = self.store.garbage().stable_point();
-        Reply::Promise(promise)
+    fn build_promise(
+        &self,
+        register: Register,
+        (copy, extent): Shown,
+        clock: TokenClock,
+    ) -> Promise {
+        Promise {
+            register,
+            copy,
+            extent,
+            highest: self.store.registers().highest_ballot(),
+            wall_micros: clock.wall_micros,
+            stable_point: self.store.garbage().stable_point(),
+            is_time_unsteady: clock.is_unsteady,
+        }
     }
 
-    fn store_register(self, id: RegisterId, register: Register, object: Option<Vec<u8>>) {
-        let Some(object) = object else {
-            return match self.store.registers().write(id, &register) {
-                Ok(written) => self.store.queue_response(written, self.rpc_id),
-                Err(error) => self.respond(Err(error)),
-            };
-        };
-        let engine_key = self.to_engine_key(&register.key);
-        let ballot = register.ballot;
-        let commit = RegisterWrite { entry: (id, register.clone()), is_answered: true };
-        let options = self.build_options(commit);
-        let has_heads = self.keyspace.tree.can_have_heads();
-        let replacement = has_heads.then(|| Replacement::of_merge(&object)).flatten();
+    fn commit_object(
+        self,
+        entry: (RegisterId, RegisterRef<'_>),
+        object: &[u8],
+        base: Option<Base>,
+    ) {
+        let (id, register) = entry;
+        let engine_key = &build_engine_key(self.leaf.partition, register.key);
+        let (keyspace, durability) = (&*self.keyspace, Durability::Durable);
+        let incoming =
+            IncomingCopy { keyspace, engine_key, object, base, durability, register: Some(&entry) };
+        if object.len() <= MAX_RECORD_BYTES
+            && Promotion::has_fast_path()
+            && !self.has_met_listing()
+            && let Some(written) = incoming.store_in_place(&self.store)
+        {
+            return self.store.queue_response(written, self.rpc_id);
+        }
+        let replacement =
+            keyspace.tree.can_have_heads().then(|| Replacement::of_merge(object)).flatten();
+        let (ballot, object, register) =
+            (register.ballot, object.to_vec(), EncodedRegister::from(register));
+        let options =
+            self.build_options(RegisterWrite { id, register: register.clone(), is_answered: true });
         let store = Rc::clone(&self.store);
-        replace_replica(&store, engine_key, options, replacement, move |writer, key, stored| {
-            self.confirm_ballot(ballot)?;
-            // The commit may rest on the accept of a replica that has lost its disk since, and
-            // whose rebuild has found no trace of the round here.
-            if self.store.registers().count_listings() != self.listings {
-                return Err(ReplicaError::Outdated);
-            }
-            if stored != Some(&object) {
-                return writer.merge_object(key, stored, object);
-            }
-            // The sync of the register covers the copy, and needs no room on a full disk.
-            self.store.queue_response(self.store.registers().write(id, &register)?, self.rpc_id);
-            Ok(object)
-        });
+        replace_replica(
+            &store,
+            engine_key.to_vec(),
+            options,
+            replacement,
+            move |writer, key, stored| {
+                self.confirm_ballot(ballot)?;
+                if self.has_met_listing() {
+                    return Err(ReplicaError::Outdated);
+                }
+                if stored != Some(&object) {
+                    return writer.merge_object(key, stored, object);
+                }
+                // The sync of the register covers the copy, and needs no room on a full disk.
+                self.store.queue_response(
+                    self.store.registers().write(id, register.decode())?,
+                    self.rpc_id,
+                );
+                Ok(object)
+            },
+        );
+    }
+
+    /// A commit that has waited through a listing may rest on the accept of a replica that has lost its
+    /// disk since, and whose rebuild has found no trace of the round here.
+    fn has_met_listing(&self) -> bool {
+        self.store.registers().count_listings() != self.listings
     }
 
     fn build_options(&self, commit: RegisterWrite) -> WriteOptions<E> {
@@ -255,9 +313,9 @@ impl<E: NodeEnv> Acceptor<E> {
                 }
                 Err(error) => return self.respond(Err(error)),
             };
-            let engine_key = self.to_engine_key(&key);
+            let engine_key = build_engine_key(self.leaf.partition, &key).to_vec();
             (register.ballot, register.key) = (round.ballot, key);
-            let commit = RegisterWrite { entry: (id, register.clone()), is_answered: false };
+            let commit = RegisterWrite { id, register: register.encode(), is_answered: false };
             let options = self.build_options(commit);
             update_replica(
                 &Rc::clone(&self.store),
@@ -317,7 +375,7 @@ impl<E: NodeEnv> Acceptor<E> {
             Some(object) => writer.merge_object(key, stored, object)?,
             None => {
                 if register != before {
-                    drop(store.registers().write(id, &register)?);
+                    drop(store.registers().write(id, register.encode().decode())?);
                 }
                 stored.unwrap_or_default().to_vec()
             }
@@ -351,8 +409,15 @@ impl<E: NodeEnv> Acceptor<E> {
     }
 }
 
-fn try_cut_head(copy: Option<&[u8]>, wants_head: bool) -> Option<Shown> {
-    cut_head(copy.filter(|copy| wants_head && copy.len() > MIN_CUT_BYTES)?).map(Shown::Head)
+/// `None` if the proposer needs the whole copy.
+fn try_shorten(copy: Option<&[u8]>, wish: Wish) -> Option<Shown> {
+    let copy = copy?;
+    let is_known = |known| known == hash_head(Some(copy)) || seeded(Bug::PromiseConfirmsAnyCopy);
+    if wish.known.is_some_and(is_known) {
+        return Some((None, Extent::Same));
+    }
+    let head = (wish.wants_head && copy.len() > MIN_CUT_BYTES).then(|| cut_head(copy))??;
+    Some((Some(head), Extent::Head { hash: Some(hash_head(Some(copy))) }))
 }
 
 fn can_store(ballot: Ballot, promised: Ballot) -> bool {

@@ -12,7 +12,7 @@ use coronet_ring::rpc::step::Step;
 use coronet_ring::rpc::{Call, CallKind, ReplicaError};
 
 use super::Replica;
-use super::acceptor::Acceptor;
+use super::acceptor::{Acceptor, StepHeader};
 use super::fence::fence_request;
 use super::header::CallHeader;
 use crate::node::counters::count;
@@ -30,7 +30,9 @@ impl<E: NodeEnv> Replica<E> {
     pub fn admit_replica_request(self: &Rc<Self>, request: ShardRequest) {
         let kind = request.request.kind();
         let (request, mut call) = match CallHeader::split(request) {
-            (request, Call::Step(step)) => return self.admit_step(&request, step),
+            (request, Call::Step(step)) => {
+                return self.admit_step(request.to_step_header(), step.decode());
+            }
             other => other,
         };
         // A relay requests a hint only from a replica that has stored the object.
@@ -60,7 +62,7 @@ impl<E: NodeEnv> Replica<E> {
     }
 
     /// A step has the checks of its acceptor in place of the fence.
-    pub(super) fn admit_step(&self, request: &CallHeader, step: Step) {
+    pub(super) fn admit_step(&self, request: StepHeader, step: Step<'_>) {
         self.store.registers().observe_ballot(step.ballot());
         let error = match self.store.keyspaces().get(request.keyspace) {
             _ if self.context.is_draining() => ReplicaError::ShuttingDown,

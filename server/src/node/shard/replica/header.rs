@@ -4,6 +4,7 @@ use coronet_lsm::env::Nanos;
 use coronet_ring::rpc::Call;
 use coronet_ring::{Cycle, KeyspaceId, PartitionId, Subpartition};
 
+use super::acceptor::StepHeader;
 use crate::node::ShardRequest;
 
 /// The fields of a [`ShardRequest`] beside its call.
@@ -23,6 +24,11 @@ impl CallHeader {
             request;
         let header = CallHeader { rpc_id, keyspace, partition, key, deadline, topology, cycle };
         (header, request)
+    }
+
+    pub(super) fn to_step_header(&self) -> StepHeader {
+        let CallHeader { rpc_id, keyspace, topology, cycle, .. } = *self;
+        StepHeader { rpc_id, keyspace, leaf: self.subpartition(), topology, cycle }
     }
 
     /// The leaf of the key, or the whole partition if the call has none.

@@ -151,11 +151,12 @@ impl<E: NodeEnv> Replica<E> {
             Call::ListGarbage { cycle, after } => self.send_candidates(&request, cycle, after),
             Call::ListForgotten { after } => self.send_candidates(&request, FORGOTTEN_CYCLE, after),
             Call::Handover(handover) => {
-                Acceptor::new(&self.store, keyspace, &request).hand_over(handover);
+                Acceptor::new(&self.store, keyspace, request.to_step_header()).hand_over(handover);
             }
-            Call::Step(step) => self.admit_step(&request, step),
+            Call::Step(step) => self.admit_step(request.to_step_header(), step.decode()),
             Call::Decide(round) => {
-                Acceptor::new(&self.store, keyspace, &request).decide_alone(request.key, *round);
+                Acceptor::new(&self.store, keyspace, request.to_step_header())
+                    .decide_alone(request.key, *round);
             }
             Call::DescribeKeyspace => {
                 let version = self.store.keyspaces().find_lasting_version(&keyspace);

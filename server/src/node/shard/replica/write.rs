@@ -1,7 +1,9 @@
 //! Applies client writes and merges objects into this replica's copy.
 
+mod in_place;
 mod take_over;
 
+pub(super) use in_place::IncomingCopy;
 pub(super) use take_over::start_take_over;
 
 use std::rc::Rc;
@@ -13,7 +15,7 @@ use coronet_ring::causality::merge::merge_decoded;
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::second_step::is_overtaken;
 use coronet_ring::coordinate::delta::apply_delta;
-use coronet_ring::rpc::register::Register;
+use coronet_ring::rpc::register::EncodedRegister;
 use coronet_ring::rpc::{ClientWrite, Durability, Preface, ReplicaError, Reply};
 use coronet_ring::{Cycle, Dot, MergeOutcome, NodeId, ObjectRef, key_hash};
 
@@ -42,7 +44,8 @@ pub(super) struct WriteOptions<E: NodeEnv> {
 }
 
 pub(super) struct RegisterWrite {
-    pub entry: (RegisterId, Register),
+    pub id: RegisterId,
+    pub register: EncodedRegister,
     /// Otherwise the caller responds, once it has synced the WAL.
     pub is_answered: bool,
 }
@@ -189,8 +192,8 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
     ) -> Result<(), ReplicaError> {
         let WriteOptions { rpc_id, ref keyspace, hint_for, durability, .. } = *self.options;
         let commit = self.options.register.as_deref();
-        let options =
-            BatchOptions { logging, hint_for, durability, register: commit.map(|it| &it.entry) };
+        let register = commit.map(|it| (it.id, it.register.decode()));
+        let options = BatchOptions { logging, hint_for, durability, register: register.as_ref() };
         let written = self.store.write_object(keyspace, write, options);
         let written = written.map_err(|error| to_replica_error(&error))?;
         if commit.is_none_or(|it| it.is_answered) {

@@ -120,6 +120,15 @@ impl<E: NodeEnv> TreeReader<E> {
         self.0.get_latest_cached(key, read)
     }
 
+    /// See [`EngineReader::prefetch_heads`].
+    pub fn prefetch_heads(&self, keys: &[&[u8]]) -> PrefetchedGroup {
+        self.0.prefetch_ends(keys)
+    }
+
+    pub fn prefetch_next(&self, group: &PrefetchedGroup, n: usize) {
+        self.0.prefetch_next(group, n);
+    }
+
     pub fn get(&self, key: &[u8]) -> impl Future<Output = Result<Option<Vec<u8>>>> {
         self.0.get(key)
     }

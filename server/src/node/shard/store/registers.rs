@@ -17,16 +17,18 @@ use coronet_lsm::{
 };
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::Promises;
-use coronet_ring::leaves::{LEAVES, leaf_of};
+use coronet_ring::leaves::LEAVES;
 use coronet_ring::rpc::ReplicaError;
-use coronet_ring::rpc::register::{Ballot, Register};
+use coronet_ring::rpc::register::{Ballot, Register, RegisterRef};
 use coronet_ring::rpc::step::RegisterPage;
-use coronet_ring::{KeyspaceId, ObjectRef, PartitionId, Subpartition, key_hash};
+use coronet_ring::{KeyspaceId, ObjectRef, PartitionId, Subpartition};
 use futures_util::lock::Mutex;
+use smallvec::SmallVec;
 
 use super::keyspaces::{Keyspaces, OpenKeyspace};
 use super::write::UncommittedWrite;
 use crate::node::NodeEnv;
+use crate::node::message::MAX_RECORD_BYTES;
 use crate::node::shard::context::Context;
 use crate::node::shard::error::to_replica_error;
 
@@ -58,7 +60,11 @@ pub(in crate::node::shard) struct RegisterId {
 
 impl RegisterId {
     pub fn new<E: NodeEnv>(keyspace: &OpenKeyspace<E>, partition: PartitionId, key: &[u8]) -> Self {
-        let leaf = leaf_of(key_hash(key));
+        Self::of_leaf(keyspace, Subpartition::of_key(partition, key))
+    }
+
+    pub fn of_leaf<E: NodeEnv>(keyspace: &OpenKeyspace<E>, leaf: Subpartition) -> Self {
+        let (partition, leaf) = (leaf.partition, leaf.first_leaf());
         RegisterId { partition, keyspace: keyspace.id, generation: keyspace.generation, leaf }
     }
 
@@ -67,9 +73,9 @@ impl RegisterId {
             || keyspaces.get(self.keyspace).is_some_and(|it| it.generation > self.generation)
     }
 
-    pub(super) fn stage_register(self, batch: &mut WriteBatch, register: &Register) {
+    pub(super) fn stage_register(self, batch: &mut WriteBatch, register: RegisterRef<'_>) {
         batch.in_keyspace(REGISTERS);
-        batch.put(&self.encode(), &register.encode());
+        batch.put(&self.encode(), register.as_bytes());
     }
 
     fn encode(self) -> [u8; 15] {
@@ -107,6 +113,8 @@ pub(in crate::node::shard) struct Registers<E: NodeEnv> {
     listings: Cell<u64>,
     /// The registers that may have a proposal, and when each was last written or swept.
     open: RefCell<BTreeMap<RegisterId, Nanos>>,
+    /// Reused for small registers.
+    batch: Cell<WriteBatch>,
 }
 
 impl<E: NodeEnv> Registers<E> {
@@ -129,6 +137,7 @@ impl<E: NodeEnv> Registers<E> {
             last_changes: Box::new(std::array::from_fn(|_| Cell::new(Seq(0)))),
             listings: Cell::new(0),
             open: RefCell::default(),
+            batch: Cell::default(),
         }
     }
 
@@ -156,6 +165,16 @@ impl<E: NodeEnv> Registers<E> {
 
     pub fn observe_ballot(&self, ballot: Ballot) {
         self.promises.borrow_mut().observe(ballot);
+    }
+
+    /// Makes the steps on these leaves, which follow at once, faster.
+    pub fn prefetch(&self, keyspace: &OpenKeyspace<E>, leaves: &[Subpartition]) {
+        let Some(tree) = self.tree.get() else { return };
+        let promises = self.promises.borrow();
+        leaves.iter().for_each(|leaf| promises.prefetch(keyspace.id, *leaf));
+        let ids = leaves.iter().map(|leaf| RegisterId::of_leaf(keyspace, *leaf).encode());
+        let ids: SmallVec<_, 16> = ids.collect();
+        tree.prefetch_ends(&ids.iter().map(|id| &id[..]).collect::<SmallVec<_, 16>>());
     }
 
     /// Returns the previous promise. The new one is durable with the next sync of the WAL.
@@ -199,12 +218,15 @@ impl<E: NodeEnv> Registers<E> {
         self.open.borrow().contains_key(&id) && !seeded(Bug::FullDiskBlocksLeaf)
     }
 
-    /// The register, if it is in memory, and it is durable with its ceiling and the copies of its leaf.
-    pub fn find_durable(&self, id: RegisterId) -> Option<Register> {
+    /// Whether the register is durable, with its ceiling and the copies of its leaf.
+    pub fn is_durable(&self, id: RegisterId) -> bool {
         let last_change = self.last_changes[to_change_slot(id.partition, id.leaf)].get();
-        if !self.engine.is_durable(last_change) && !seeded(Bug::PromiseAwaitsNoSync) {
-            return None;
-        }
+        self.engine.is_durable(last_change) || seeded(Bug::PromiseAwaitsNoSync)
+    }
+
+    /// The register, if it is in memory and [durable](Self::is_durable).
+    pub fn find_durable(&self, id: RegisterId) -> Option<Register> {
+        self.is_durable(id).then_some(())?;
         match self.tree.get()?.get_latest_cached(&id.encode(), decode).ok()? {
             CachedRead::Done(register) => register.ok(),
             CachedRead::NeedsIo(_) => None,
@@ -228,9 +250,10 @@ impl<E: NodeEnv> Registers<E> {
         }
     }
 
-    pub fn write(&self, id: RegisterId, register: &Register) -> Result<UncommittedWrite> {
-        let proposal = register.find_proposal().map(|(object, _)| object);
-        let mut batch = WriteBatch::new();
+    pub fn write(&self, id: RegisterId, register: RegisterRef<'_>) -> Result<UncommittedWrite> {
+        let proposal = register.find_proposal();
+        let mut batch = self.batch.take();
+        batch.clear();
         id.stage_register(&mut batch, register);
         if self.has_proposal(id)
             || proposal.is_none_or(|it| ObjectRef::skim(it).is_ok_and(|it| it.is_deleted()))
@@ -238,13 +261,16 @@ impl<E: NodeEnv> Registers<E> {
             batch.accept_when_full();
         }
         let commit = convert(self.tree()?.write(&batch, SyncMode::Durable))?;
+        if register.as_bytes().len() <= MAX_RECORD_BYTES {
+            self.batch.set(batch);
+        }
         self.record_change(id.partition, id.leaf, &commit);
         self.record_write(id, register);
         Ok(UncommittedWrite::durable(commit))
     }
 
     /// Follows the write of a [staged](RegisterId::stage_register) register.
-    pub(super) fn record_write(&self, id: RegisterId, register: &Register) {
+    pub(super) fn record_write(&self, id: RegisterId, register: RegisterRef<'_>) {
         self.writes[usize::from(id.leaf)].update(|count| count + 1);
         match register.find_proposal() {
             Some(_) => self.open.borrow_mut().insert(id, self.context.env().now()),
@@ -337,7 +363,7 @@ impl<E: NodeEnv> Registers<E> {
         for register in page.registers {
             let id = RegisterId::new(keyspace, partition, &register.key);
             if self.read_for_update(id).await?.ballot < register.ballot {
-                drop(self.write(id, &register)?);
+                drop(self.write(id, register.encode().decode())?);
             }
         }
         convert(self.engine.sync_wal().await)

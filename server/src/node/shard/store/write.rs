@@ -10,7 +10,7 @@ use coronet_ring::anti_entropy::tally::SumChange;
 use coronet_ring::causality::garbage::has_garbage;
 use coronet_ring::feed::is_copy_logged;
 use coronet_ring::rpc::listing::hash_object;
-use coronet_ring::rpc::register::Register;
+use coronet_ring::rpc::register::RegisterRef;
 use coronet_ring::{Actor, Expiry, Hlc, NodeId, ObjectRef, PartitionId};
 
 use super::Store;
@@ -36,7 +36,7 @@ pub(in crate::node::shard) struct BatchOptions<'a> {
     pub hint_for: Option<NodeId>,
     pub durability: Durability,
     /// The commit of a round.
-    pub register: Option<&'a (RegisterId, Register)>,
+    pub register: Option<&'a (RegisterId, RegisterRef<'a>)>,
 }
 
 /// A write that the engine has applied. Queue its waiter before the next write.
@@ -69,9 +69,9 @@ impl<E: NodeEnv> Store<E> {
         if options.logging == Logging::Logged {
             stage_change(batch, keyspace, key, object)?;
         }
-        if let Some((id, register)) = options.register {
+        if let Some(&(id, register)) = options.register {
             id.stage_register(batch, register);
-            if self.registers.has_proposal(*id) {
+            if self.registers.has_proposal(id) {
                 batch.accept_when_full();
             }
         }
@@ -97,8 +97,8 @@ impl<E: NodeEnv> Store<E> {
         let commit = keyspace.tree.writable().write(batch, sync_mode)?;
         self.ledger.record_write(keyspace, to_partition(key), &change);
         self.registers.record_change(to_partition(key), change.leaf, &commit);
-        if let Some((id, register)) = options.register {
-            self.registers.record_write(*id, register);
+        if let Some(&(id, register)) = options.register {
+            self.registers.record_write(id, register);
         }
         Ok(UncommittedWrite { commit, sync_mode, hint: hint.map(Box::new) })
     }

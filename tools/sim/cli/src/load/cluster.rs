@@ -7,6 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Env, TaskClass};
+use coronet_net::codec::{KeyspaceAction, KeyspaceRequest, Request, Settings};
+use coronet_net::{RequestHeader, Status};
 use coronet_ring::PlacementTable;
 use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::DataDirOptions;
@@ -80,7 +82,25 @@ impl Cluster {
             Cluster { sim, hosts, peer_network, data_dir_options, storage: options.storage };
         cluster.start_processes(&Vec::from_iter(0..options.nodes))?;
         cluster.sim.run_for(BOOTSTRAP_TIME);
+        if options.is_linearizable {
+            cluster.order_keyspace().ok_or("the keyspace does not become linearizable")?;
+        }
         Ok(cluster)
+    }
+
+    fn order_keyspace(&self) -> Option<()> {
+        let (env, mut buffer) = (self.sim.node_env("operator"), Vec::new());
+        let settings = Settings::encode([("linearizable", "yes")], &mut buffer);
+        let request = Request::Keyspace(KeyspaceRequest {
+            action: KeyspaceAction::Alter,
+            name: "default",
+            settings,
+        });
+        let reply = self.sim.block_on(async {
+            let client = connect(&env, self.transport(0)?).await?;
+            client.call(&request, &RequestHeader::new(request.op(), 0), None).await
+        })?;
+        (reply.header.status == Status::Ok).then_some(())
     }
 
     /// Returns when all of these hosts serve.

@@ -65,6 +65,8 @@ pub struct Options {
     pub value_bytes: usize,
     pub r: Quorum,
     pub w: Quorum,
+    /// All requests are ordered.
+    pub is_linearizable: bool,
     /// Length of a window under full load.
     pub window: Duration,
     /// Cuts the power of a node, then of its rack, and restores it.

@@ -37,6 +37,7 @@ fn build_options(nodes: usize, pace: Pace) -> Options {
         has_failures: false,
         is_control_shared: false,
         joining: 0,
+        is_linearizable: false,
         partitions: None,
         replicas: None,
         storage: Storage::default(),

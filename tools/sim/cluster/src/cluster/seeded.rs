@@ -62,6 +62,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::SummariesOfOtherTable,
         Bug::HeadOutlastsWrite,
         Bug::HeadOutlastsRound,
+        Bug::PromiseConfirmsAnyCopy,
+        Bug::StepAnswerCountsForNext,
         Bug::WideWriteHoldsTurn,
         Bug::RecordPassesFence,
         Bug::RecordEndsWithReply,

@@ -12,7 +12,7 @@ use coronet_ring::region::message::RelayRequest;
 use coronet_ring::region::partners::{Partner, RegionCommand};
 use coronet_ring::rpc::listing::{KeyDigest, KnownKeys, LeafKeysPage};
 use coronet_ring::rpc::register::Register;
-use coronet_ring::rpc::step::{HandoverRequest, Step};
+use coronet_ring::rpc::step::{EncodedStep, HandoverRequest};
 use coronet_ring::rpc::{
     AppliedWrite, Call, ClientWrite, Durability, Preface, ReplicaError, Reply,
 };
@@ -124,7 +124,7 @@ fn commit_that_has_waited_through_a_listing_of_the_registers_is_refused() {
     publish_topology(&node, &topology);
     let mut register = Register::default();
     (register.ballot, register.key) = (1, b"k".to_vec());
-    let commit = Step::Store { register, object: Some(build_object(2, Some(b"v"))) };
+    let commit = EncodedStep::store(&register, Some(&build_object(2, Some(b"v"))), None);
     let commit = || build_request(&node, &topology, Call::Step(commit.clone()));
     let list = build_request(&node, &topology, Call::Handover(HandoverRequest::List(0)));
     // The first step waits for the creation of its tree.

@@ -248,6 +248,7 @@ impl TestNode {
     /// Delivers queued messages once; returns whether there were any.
     pub fn deliver_messages(&self) -> bool {
         // The shell does so at the end of each turn.
+        self.cores.iter().for_each(NodeCore::flush_own_messages);
         self.cores.iter().filter_map(NodeCore::shard).for_each(|shard| shard.flush_messages());
         let queued: Vec<_> = self.messages.borrow_mut().drain(..).collect();
         let any = !queued.is_empty();

@@ -1,0 +1,121 @@
+//! What the proposers of a core share: their ballots, and what they know of the replicas' pace.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::recent_keys::RecentKeys;
+use super::script::Interpreter;
+use super::task::Task;
+use crate::causality::token_clock::ClockId;
+use crate::rpc::register::Ballot;
+use crate::{Actor, Micros, NodeId};
+
+/// A larger object could be sent twice only because it takes long to arrive.
+pub(super) const MAX_NARROW_BYTES: usize = 64 << 10;
+/// Of the three steps of a round, two wait for a sync.
+const PROMISES_PER_ROUND: u64 = 4;
+/// A core counts as advancing for this long after a replica has granted one of its steps.
+const ADVANCING_TIME: Micros = 1_000_000;
+/// After the promise of a value above 64 KiB, other messages may wait behind the steps of its round:
+/// for 1 s per MB, and at most this.
+pub(super) const MAX_CONGESTION_TIME: Micros = 3_000_000;
+/// Forwarded operations from this size on fill a link for as long. Smaller ones are admitted by their number.
+const MIN_LARGE_FORWARD_BYTES: usize = 32 << 10;
+
+/// Shared by the proposers of a core. The dots of a round have this actor, and count from its ballot.
+/// The actor of a replica would not do: its next plain write would cover a pending proposal.
+#[derive(Debug)]
+pub struct Ballots {
+    pub(super) actor: Actor,
+    last: Ballot,
+    /// Names [`World::now`], from the first promise on.
+    pub(super) clock: Option<ClockId>,
+    pub(super) recent_keys: RecentKeys,
+    advances_until: Micros,
+    congested_until: Micros,
+    /// Likewise for forwarded operations, which show no progress of any replica.
+    forwarding_until: Micros,
+    /// Until then, operations count as waiting for the rounds of large values.
+    backlog_until: Micros,
+    /// Moving average over about 16 promises of other nodes.
+    pub(super) promise_time: Micros,
+    /// Until when the disks of these nodes count as full.
+    pub(super) full_until: BTreeMap<NodeId, Micros>,
+    pub(super) interpreter: Option<Arc<dyn Interpreter>>,
+}
+
+impl Ballots {
+    /// The actor must be new.
+    pub fn new(actor: Actor) -> Self {
+        Ballots {
+            actor,
+            last: 0,
+            clock: None,
+            recent_keys: RecentKeys::default(),
+            advances_until: 0,
+            congested_until: 0,
+            forwarding_until: 0,
+            backlog_until: 0,
+            promise_time: 0,
+            full_until: BTreeMap::new(),
+            interpreter: None,
+        }
+    }
+
+    pub fn with_interpreter(self, interpreter: Arc<dyn Interpreter>) -> Self {
+        Ballots { interpreter: Some(interpreter), ..self }
+    }
+
+    /// Whether the rounds of this core make progress, so that a slow one is only behind others.
+    pub fn is_advancing(&self, now: Micros) -> bool {
+        now < self.advances_until.max(self.congested_until)
+    }
+
+    /// Operations wait because the running rounds move as many bytes as they may.
+    pub fn record_backlog(&mut self, now: Micros) {
+        self.backlog_until = now.saturating_add(MAX_CONGESTION_TIME);
+    }
+
+    pub(super) fn has_backlog(&self, now: Micros) -> bool {
+        now < self.backlog_until
+    }
+
+    pub(super) fn estimate_round_time(&self) -> Micros {
+        PROMISES_PER_ROUND * self.promise_time
+    }
+
+    pub(super) fn can_delay_forwards(&self, now: Micros) -> bool {
+        now < self.congested_until.max(self.forwarding_until)
+    }
+
+    pub(super) fn record_copy(&mut self, bytes: usize, now: Micros) {
+        if bytes > MAX_NARROW_BYTES {
+            self.congested_until = extend_congestion(self.congested_until, bytes, now);
+        }
+    }
+
+    pub(super) fn record_forward(&mut self, bytes: usize, now: Micros) {
+        if bytes >= MIN_LARGE_FORWARD_BYTES {
+            self.forwarding_until = extend_congestion(self.forwarding_until, bytes, now);
+        }
+    }
+
+    pub(super) fn record_progress(&mut self, now: Micros) {
+        self.advances_until = now.saturating_add(ADVANCING_TIME);
+    }
+
+    /// Also takes a counter for each further dot of the round.
+    pub(super) fn take_next(&mut self, task: &Task) -> Ballot {
+        let ballot = self.last.saturating_add(1);
+        self.last = self.last.saturating_add(task.count_dots());
+        ballot
+    }
+
+    pub(super) fn observe(&mut self, ballot: Ballot) {
+        self.last = self.last.max(ballot);
+    }
+}
+
+fn extend_congestion(until: Micros, bytes: usize, now: Micros) -> Micros {
+    (until.max(now) + bytes as Micros).min(now + MAX_CONGESTION_TIME)
+}
