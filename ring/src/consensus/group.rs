@@ -110,6 +110,7 @@ mod tests {
         operations: &[Operation],
         object: &mut Option<Vec<u8>>,
         counter: usize,
+        refusals: &mut Vec<Refusal>,
     ) -> Results {
         let stamp = Stamp {
             last_dot: Dot::new(Actor(1), counter as u64),
@@ -119,7 +120,7 @@ mod tests {
             runner: None,
         };
         let round = operations.iter().map(|operation| (operation, false));
-        let all = decide_in_turn(round, object.as_deref(), stamp, &mut Vec::new()).unwrap();
+        let all = decide_in_turn(round, object.as_deref(), stamp, refusals).unwrap();
         *object = all.object.or(object.take());
         all.results
     }
@@ -127,15 +128,15 @@ mod tests {
     fn create_set(members: u32) -> Option<Vec<u8>> {
         let mut object = None;
         let names = Mutation::add_members((0..members).map(|it| format!("member {it}")));
-        run_round(&[build_operation(&names, 255)], &mut object, 0);
+        run_round(&[build_operation(&names, 255)], &mut object, 0, &mut Vec::new());
         object
     }
 
     #[test]
     fn one_round_takes_a_hundred_additions_to_a_large_set() {
         let add = |token| build_operation(&Mutation::add_members([[token]]), token);
-        let results = run_round(&Vec::from_iter((0..100).map(add)), &mut create_set(5000), 1);
-        assert_eq!(results.len(), 100);
+        let operations = Vec::from_iter((0..100).map(add));
+        assert_eq!(run_round(&operations, &mut create_set(5000), 1, &mut Vec::new()).len(), 100);
     }
 
     prop_compose! {
@@ -171,8 +172,9 @@ mod tests {
         ) {
             let [together, apart] = [operations.len(), 1].map(|size| {
                 let (mut object, mut results) = (create_set(100), Vec::new());
+                let mut refusals = Vec::new();
                 for round in operations.chunks(size) {
-                    results.extend(run_round(round, &mut object, 1 + results.len()));
+                    results.extend(run_round(round, &mut object, 1 + results.len(), &mut refusals));
                 }
                 let object = object.unwrap();
                 let object = ObjectRef::decode(&object).unwrap();
@@ -182,7 +184,7 @@ mod tests {
                 let known = Vec::from_iter(writes.map(|it| knows_token(&object, &it.token)));
                 let to_reply = |it: Verdict| it.written.map(|it| (it.hlc, it.result));
                 let replies = Vec::from_iter(results.into_iter().map(|it| it.map(to_reply)));
-                (replies, values, known, object.context())
+                (replies, values, known, object.context(), refusals)
             });
             prop_assert_eq!(together, apart);
         }

@@ -153,17 +153,20 @@ fn lookup_sends_no_read_beside_a_pending_probe() {
 }
 
 #[test]
-fn late_refusal_of_a_lookup_sends_a_write_without_a_token_to_no_second_node() {
+fn late_refusal_of_a_lookup_does_not_repeat_a_write_without_a_token() {
     let refusal = || Reply::Refused(ReplicaError::Incomplete);
     let start = || {
         let mut run = Run::start_write(WriteKind::Plain, true);
         assert_eq!(run.respond(1, Reply::NeedsCopies), ["Plain 1", "read 1", "read 2", "read 3"]);
         assert!(run.respond(2, Reply::Copy(None)).is_empty());
-        assert_eq!(run.respond(3, Reply::Copy(None)), ["Plain 1"]);
+        assert_eq!(run.respond(3, Reply::Copy(None)), ["Plain 2"]);
+        assert_eq!(run.respond(2, refusal()), ["Plain 3"]);
+        assert_eq!(run.respond(3, refusal()), ["Plain 1"]);
         assert!(run.respond(1, refusal()).is_empty(), "node 1 may still apply the write");
         run
     };
     assert_eq!(start().respond(1, build_applied(true)), ["merge 2", "merge 3"]);
-    assert_eq!(start().respond(1, Reply::Copy(None)), ["Plain 2"]);
-    assert_eq!(start().respond(1, refusal()), ["Plain 2"]);
+    for response in [Reply::Copy(None), refusal()] {
+        assert_eq!(start().respond(1, response), ["Plain 1"], "the last resort");
+    }
 }
