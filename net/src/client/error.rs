@@ -8,6 +8,9 @@ use thiserror::Error;
 use crate::codec::DecodeError;
 use crate::error::ErrorCode;
 
+/// Precedes a refusal, whose "not applied" holds only for the last attempt.
+const EARLIER_DOUBT: &str = "in doubt, an earlier attempt may have been applied; the last one: ";
+
 /// Why a request failed, after all retries.
 ///
 /// Two methods determine how to react: [`possibly_applied`](ClientError::possibly_applied) for
@@ -54,7 +57,11 @@ pub enum ClientError {
         possibly_applied: bool,
     },
     /// The node replied with an error.
-    #[error("{code}{}{text}", if text.is_empty() { "" } else { ": " })]
+    #[error(
+        "{}{code}{}{text}",
+        if *possibly_applied && !code.possibly_applied() { EARLIER_DOUBT } else { "" },
+        if text.is_empty() { "" } else { ": " }
+    )]
     Server {
         /// The class of the error.
         code: ErrorCode,

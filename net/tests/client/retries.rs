@@ -167,6 +167,7 @@ async fn error_after_an_attempt_in_doubt_is_possibly_applied() {
     let error = client.put(b"k", b"v").await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::DiskFull));
     assert!(error.possibly_applied(), "the first attempt may have been applied");
+    assert!(error.to_string().starts_with("in doubt, an earlier attempt"), "{error}");
 }
 
 #[tokio::test]
