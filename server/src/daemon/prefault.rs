@@ -47,7 +47,7 @@ pub(super) fn start_thread(core_cpus: &[usize], local_cpus: Vec<usize>, sized_by
 }
 
 /// Since Linux 6.12, a thread that wakes up preempts one with a longer time slice. Otherwise a core on
-/// this CPU waits for the whole page, and reads have a p99 of 1.4 instead of 0.4 ms while memory grows.
+/// this CPU waits until the kernel has cleared a whole huge page.
 #[allow(unsafe_code)]
 fn lengthen_slice() -> io::Result<()> {
     let attributes = libc::sched_attr { sched_runtime: SLICE_NANOS, ..read_scheduling()? };

@@ -52,6 +52,8 @@ pub(super) struct ReplicaSets {
     view: PlacementView,
     /// The sets computed from `view`, keyed by the serving N and the other one.
     cached: RefCell<Vec<((u8, u8), CachedSets)>>,
+    /// The replication of the last lookup, and the position of its sets in `cached`.
+    last_used: Cell<Option<(Replication, usize)>>,
     /// The latest stage of the topology in which a data core has listed a partition for a transfer.
     pub listed_in: Cell<u64>,
 }
@@ -62,6 +64,14 @@ struct CachedSets {
     distinct: Vec<RankedSet>,
     /// Positions in `distinct`.
     by_subpartition: Vec<Option<u16>>,
+}
+
+impl CachedSets {
+    #[inline]
+    fn get(&self, subpartition: usize) -> Option<Rc<ReplicaSet>> {
+        let at = (*self.by_subpartition.get(subpartition)?)?;
+        Some(Rc::clone(&self.distinct[usize::from(at)].set))
+    }
 }
 
 struct RankedSet {
@@ -85,6 +95,7 @@ impl ReplicaSets {
             me,
             view: PlacementView::default(),
             cached: RefCell::default(),
+            last_used: Cell::new(None),
             listed_in: Cell::new(0),
         }
     }
@@ -97,6 +108,7 @@ impl ReplicaSets {
         // Latencies change often. Few sets are cheaper to sort at once than to compute again.
         let has_same_sets = view.has_sets_of(&self.view);
         self.view = view;
+        self.last_used.set(None);
         let mut cached = self.cached.borrow_mut();
         cached.retain(|(_, sets)| has_same_sets && sets.distinct.len() <= MAX_COMPARED_SETS);
         for RankedSet { placed, set } in cached.iter_mut().flat_map(|(_, it)| &mut it.distinct) {
@@ -194,17 +206,27 @@ impl ReplicaSets {
     /// The replicas of a subpartition, in the order in which a coordinator on this node prefers them:
     /// this node, then reachable nodes, the faster ones first, then the others. Empty before there
     /// is a placement table.
+    #[inline]
     pub fn get(&self, subpartition: Subpartition, replication: Replication) -> Rc<ReplicaSet> {
+        if let Some((last, at)) = self.last_used.get()
+            && last == replication
+            && let Some(set) = self.cached.borrow()[at].1.get(subpartition.index(self.splits()))
+        {
+            return set;
+        }
+        self.search_set(subpartition, replication)
+    }
+
+    #[inline(never)]
+    fn search_set(&self, subpartition: Subpartition, replication: Replication) -> Rc<ReplicaSet> {
         let Some(topology) = &self.view.topology else { return Rc::default() };
         let counts = (topology.serving_n(replication), topology.other_n(replication));
-        let splits = topology.splits();
-        let index = subpartition.index(splits);
-        if let Some((_, sets)) = self.cached.borrow().iter().find(|(key, _)| *key == counts)
-            && let Some(Some(at)) = sets.by_subpartition.get(index)
-        {
-            return Rc::clone(&sets.distinct[usize::from(*at)].set);
-        }
-        self.cache_set(counts, index, self.compute_replicas(subpartition, replication))
+        let index = subpartition.index(topology.splits());
+        let at = self.cached.borrow().iter().position(|(key, _)| *key == counts);
+        self.last_used.set(at.map(|at| (replication, at)));
+        at.and_then(|at| self.cached.borrow()[at].1.get(index)).unwrap_or_else(|| {
+            self.cache_set(counts, index, self.compute_replicas(subpartition, replication))
+        })
     }
 
     /// The replica to which the client libraries send a key, and the same on all nodes.

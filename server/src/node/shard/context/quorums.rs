@@ -158,6 +158,7 @@ impl<E: NodeEnv> Context<E> {
     }
 
     /// Fails until this node knows the placement.
+    #[inline]
     pub fn require_replicas(
         &self,
         subpartition: Subpartition,
@@ -165,10 +166,15 @@ impl<E: NodeEnv> Context<E> {
     ) -> Result<Rc<ReplicaSet>, RequestError> {
         let replicas = self.replicas(subpartition, replication);
         if replicas.replicas.is_empty() {
-            let text = describe_missing_nodes(self.replica_sets.borrow().missing_nodes());
-            return Err(RequestError::new(ErrorCode::NotEnoughReplicas, text));
+            return Err(self.refuse_without_placement());
         }
         Ok(replicas)
+    }
+
+    #[cold]
+    fn refuse_without_placement(&self) -> RequestError {
+        let text = describe_missing_nodes(self.replica_sets.borrow().missing_nodes());
+        RequestError::new(ErrorCode::NotEnoughReplicas, text)
     }
 
     pub fn choose_read_path(&self, request: &GetRequest, replicas: &ReplicaSet) -> ReadPath {
