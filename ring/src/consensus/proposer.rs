@@ -426,7 +426,7 @@ impl Proposer {
                 }
             }
             Progress::Decided(results) => {
-                let acks = round.votes().summarize();
+                let acks = round.summarize();
                 let has_pending = round.votes().has_pending();
                 match self.share_results(results, acks) {
                     Ok(verdict)

@@ -11,7 +11,7 @@ use super::votes::{Vote, Votes};
 use crate::causality::replacement::Base;
 use crate::causality::token_clock::{ClockId, TokenClock};
 use crate::coordinate::Effect;
-use crate::quorum::ReplicaSet;
+use crate::quorum::{AckSummary, ReplicaSet};
 use crate::rpc::operation::Results;
 use crate::rpc::register::{Content, Register};
 use crate::rpc::step::{EncodedStep, Extent, Promise, Step, Wish};
@@ -96,6 +96,8 @@ pub(super) struct Round {
     /// What the replicas are to store.
     register: Register,
     base: Option<Base>,
+    /// The replicas that have an earlier round's write, if this round sends it to no others.
+    holders: Option<AckSummary>,
     /// Holds once a majority has committed.
     result: Progress,
 }
@@ -132,12 +134,18 @@ impl Round {
             cycle: world.cycle,
             register,
             base: None,
+            holders: None,
             result: Progress::Waiting,
         }
     }
 
     pub(super) fn votes(&self) -> &Votes {
         &self.votes
+    }
+
+    /// The acknowledgments of a decided round.
+    pub(super) fn summarize(&self) -> AckSummary {
+        self.holders.unwrap_or_else(|| self.votes.summarize())
     }
 
     pub(super) fn next_tick(&self) -> Option<Micros> {
@@ -390,6 +398,7 @@ impl Round {
             runner: runner.as_deref(),
         };
         let mut changed = None;
+        self.holders = None;
         self.result = Progress::Next(None);
         if is_own {
             let earlier = task.proposed.len();
@@ -414,6 +423,10 @@ impl Round {
         }
         if is_settled && changed.is_none() {
             let is_spread = survey.is_on_majority(current.as_deref()) && !terms.needs_spread();
+            let has_write = matches!(&self.result, Progress::Decided(results)
+                if results.iter().flatten().any(|verdict| verdict.written.is_some()));
+            let is_holder = |vote: &Vote| vote.promise().is_some_and(|it| it.copy == current);
+            self.holders = (is_spread && has_write).then(|| self.votes.summarize_where(is_holder));
             let is_read_only =
                 !task.operation.is_sweep && self.register.refusals == survey.latest().refusals;
             if is_read_only && is_spread && survey.is_complete() {

@@ -221,6 +221,33 @@ fn own_replica_accepts_a_set_first_and_commits_it_last() {
 }
 
 #[test]
+fn write_that_a_later_round_finds_applied_counts_only_the_replicas_that_have_it() {
+    with_proposer(|_, world| {
+        let (mut proposer, effects) = (start_set(world), &mut Vec::new());
+        for (from, reply) in [(0, promise(None)), (1, promise(None)), (0, Some(Reply::Stored))] {
+            proposer.on_response(NodeId(from), reply, world, effects);
+        }
+        let Some(Effect::Send { request, .. }) = effects.last() else { panic!("{effects:?}") };
+        let Step::Store { object, .. } = to_step(request) else { panic!("{request:?}") };
+        let copy = object.map(<[u8]>::to_vec);
+        (1..3).for_each(|from| proposer.on_response(NodeId(from), None, world, effects));
+        world.now = proposer.next_tick().unwrap();
+        proposer.tick(world, effects);
+        proposer.take_turn(world, effects);
+        effects.clear();
+        for (from, copy) in [(0, copy.clone()), (2, None), (1, copy)] {
+            let promise = Reply::Promise(Promise { copy, ..Promise::default() });
+            proposer.on_response(NodeId(from), Some(promise), world, effects);
+        }
+        let acks = effects.iter().find_map(|effect| match effect {
+            Effect::Reply(RequestOutcome::Written { acks, .. }) => Some(acks.acknowledgments),
+            _ => None,
+        });
+        assert_eq!(acks, Some(2), "{effects:?}");
+    });
+}
+
+#[test]
 fn set_is_committed_nowhere_without_the_accept_of_a_majority() {
     let outbid = |from| (from, Reply::Outbid(99));
     assert_eq!(list_effects_of_set(&[outbid(0)]), ["accept 0", "accept 0, accept 1, accept 2"]);

@@ -257,8 +257,12 @@ impl Votes {
 
     /// During a move, of the set with fewer votes.
     pub(super) fn summarize(&self) -> AckSummary {
+        self.summarize_where(Vote::is_granted)
+    }
+
+    pub(super) fn summarize_where(&self, counts: impl Fn(&Vote) -> bool) -> AckSummary {
         let count = |set: usize| {
-            let granted = self.0.iter().filter(|voter| voter.sets[set] && voter.vote.is_granted());
+            let granted = self.0.iter().filter(|voter| voter.sets[set] && counts(&voter.vote));
             AckSummary::count(granted.map(|voter| (voter.peer, false)))
         };
         let serving = count(0);
