@@ -135,6 +135,11 @@ impl TokenSource {
         second.copy_from_slice(&self.seed[1].to_le_bytes());
         token
     }
+
+    /// Differs from call to call and from connection to connection.
+    fn draw_byte(&mut self) -> u8 {
+        coronet_crc::crc32c(&self.next()) as u8
+    }
 }
 
 /// Appends the HELLO that changes the user of the connection. All earlier requests must be

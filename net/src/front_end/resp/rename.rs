@@ -163,7 +163,7 @@ impl RenameTask {
         self.attempts += 1;
         // The first repetition starts at once.
         if self.attempts > 2 {
-            self.idle_reads = requests.tokens.next()[0] & MAX_IDLE_READS;
+            self.idle_reads = requests.tokens.draw_byte() & MAX_IDLE_READS;
         }
         self.read_old_key(id, requests);
         Ok(())
