@@ -31,6 +31,8 @@ pub struct Decisions {
     /// The object is the current one with a reservation for the first operation, and all need
     /// another round.
     pub(super) is_reservation: bool,
+    /// A write before the last one may have left found values, which count for its size limit.
+    pub(super) has_spared_early: bool,
 }
 
 impl Decisions {
@@ -40,7 +42,7 @@ impl Decisions {
         let is_new = |dot: Dot| dot.actor == first_dot.actor && dot.counter >= first_dot.counter;
         let object = self.object.as_deref().and_then(|object| ObjectRef::skim(object).ok());
         let is_replaced = object.is_some_and(|it| it.siblings().all(|sibling| is_new(sibling.dot)));
-        (is_replaced || seeded(Bug::HeadOutlastsRound))
+        ((is_replaced && !self.has_spared_early) || seeded(Bug::HeadOutlastsRound))
             && self.results.iter().flatten().all(|verdict| verdict.found.is_none())
     }
 }
@@ -106,7 +108,7 @@ pub(super) fn decide_in_turn<'a>(
     refusals: &mut Vec<Refusal>,
 ) -> Result<Decisions, ObjectError> {
     let (mut latest, mut results, mut bytes) = (Latest::new(current), Vec::new(), 0);
-    let mut operations = operations.peekable();
+    let (mut operations, mut has_spared_early) = (operations.peekable(), false);
     while let Some((operation, must_reserve)) = operations.next() {
         let own = Stamp { must_reserve, ..stamp };
         stamp.last_dot.counter = stamp.last_dot.counter.saturating_add(operation.count_dots());
@@ -137,10 +139,16 @@ pub(super) fn decide_in_turn<'a>(
                 continue;
             }
         }
+        has_spared_early |= operation.terms().spares_unseen && operations.peek().is_some();
         let Decision { result, object, is_reservation } =
             latest.decide(operation, own, refusals)?;
         if is_reservation && is_first {
-            return Ok(Decisions { results: vec![result], object, is_reservation });
+            return Ok(Decisions {
+                results: vec![result],
+                object,
+                is_reservation,
+                has_spared_early,
+            });
         } else if is_reservation {
             break;
         }
@@ -152,5 +160,5 @@ pub(super) fn decide_in_turn<'a>(
         results.push(result);
         object.into_iter().for_each(|object| latest.replace(object));
     }
-    Ok(Decisions { results, object: latest.finish()?, is_reservation: false })
+    Ok(Decisions { results, object: latest.finish()?, is_reservation: false, has_spared_early })
 }

@@ -173,7 +173,12 @@ impl Task {
         if let Some(current) = current.filter(|_| !self.proposed.is_empty())
             && let Some(results) = self.find_applied(&ObjectRef::decode(current)?, actor)
         {
-            return Ok(Decisions { results, object: None, is_reservation: false });
+            return Ok(Decisions {
+                results,
+                object: None,
+                is_reservation: false,
+                has_spared_early: false,
+            });
         }
         let operations = self.list_operations().enumerate().map(|(place, operation)| {
             let needs_reservation =
