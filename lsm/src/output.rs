@@ -51,7 +51,7 @@ impl<E: Env> Output<E> {
             engine: tree.engine.clone(),
             id,
             table,
-            expiry: ExpiryBuilder::default(),
+            expiry: ExpiryBuilder::new(tree.engine.now()),
             summaries: tree.start_summaries(),
             blob_threshold: options.blob_threshold,
             new_blobs: None,
@@ -68,9 +68,12 @@ impl<E: Env> Output<E> {
 
     /// Whether the entry holds a value that belongs in a blob file.
     pub fn is_large(&self, entry: &EntryRef<'_>) -> bool {
-        self.blob_threshold > 0
-            && entry.kind != EntryKind::Blob
-            && entry.visible(Millis(0)).is_some_and(|value| value.len() >= self.blob_threshold)
+        entry.kind != EntryKind::Blob
+            && entry.visible(Millis(0)).is_some_and(|value| self.is_large_value(value))
+    }
+
+    pub fn is_large_value(&self, value: &[u8]) -> bool {
+        self.blob_threshold > 0 && value.len() >= self.blob_threshold
     }
 
     /// Adds an entry to the SSTable. `is_warm`: it came from memory. If this returns true, call

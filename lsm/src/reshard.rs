@@ -19,7 +19,8 @@ use crate::version::quarantine::{AcceptedLoss, DamagedRange, NO_TABLE, file_name
 use crate::version::{build_table_path, parse_table_id};
 use crate::wal::{WalContext, replay_wal};
 use crate::{
-    Error, KeyspaceId, KeyspaceOptions, Options, Result, ScanRange, Seq, TableId, TableUid,
+    CompactionPolicy, Error, KeyspaceId, KeyspaceOptions, Options, Result, ScanRange, Seq, TableId,
+    TableUid,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -64,6 +65,8 @@ pub async fn link_with_groups<E: Env>(
         next_table: 1,
         linked_blobs: BTreeSet::new(),
         blob_shares: BlobShares::default(),
+        sources: sources.len() as u64,
+        windows: BTreeMap::new(),
     };
     for source in sources {
         let state = manifest::load_manifest(env, source).await?.state;
@@ -90,6 +93,9 @@ struct Target<'a, E: Env> {
     /// An earlier resharding may have linked one blob file into several sources.
     linked_blobs: BTreeSet<TableUid>,
     blob_shares: BlobShares,
+    sources: u64,
+    /// The tables of level 0 under FIFO, by their run: its time, its number, and the source.
+    windows: BTreeMap<(u64, u64, PathBuf), Vec<TableId>>,
 }
 
 impl<E: Env> Target<'_, E> {
@@ -98,7 +104,11 @@ impl<E: Env> Target<'_, E> {
         for (id, keyspace) in &source.keyspaces {
             if !self.keyspaces.contains_key(id) {
                 self.keyspaces.insert(*id, keyspace.options.clone());
-                self.edit.policies.extend(keyspace.policy.clone().map(|text| (*id, text)));
+                // Nothing is dropped before the owner of the engine has set its new size limit.
+                let widened = parse_fifo(source, *id)
+                    .map(|policy| policy.map_max_bytes(|max| max.saturating_mul(self.sources)));
+                let text = widened.map(|policy| policy.to_string()).or(keyspace.policy.clone());
+                self.edit.policies.extend(text.map(|text| (*id, text)));
             }
         }
         for (id, keyspace) in &source.keyspaces {
@@ -134,6 +144,7 @@ impl<E: Env> Target<'_, E> {
         source: &ManifestState,
     ) -> Result<BTreeMap<TableId, TableId>> {
         let run_numbers = renumber_runs(source);
+        let window_times = date_windows(source);
         let mut new_ids = BTreeMap::new();
         let mut linked = Vec::new();
         for meta in source.tables.iter() {
@@ -151,6 +162,9 @@ impl<E: Env> Target<'_, E> {
             }
             new_ids.insert(meta.id, id);
             let run = run_numbers.get(&(meta.level, meta.run)).copied().unwrap_or(0);
+            if let Some(&time) = window_times.get(&(meta.keyspace, meta.level, meta.run)) {
+                self.windows.entry((time, run, source_dir.to_owned())).or_default().push(id);
+            }
             linked.push(TableMeta { id, run, ..part });
         }
         self.blob_shares.add_source(source.tables.iter(), &linked);
@@ -160,7 +174,14 @@ impl<E: Env> Target<'_, E> {
 
     async fn write_manifest(self) -> Result<()> {
         let Target { env, dir, mut edit, keyspaces, .. } = self;
-        edit.added.iter_mut().for_each(|meta| self.blob_shares.assign_to(meta));
+        // FIFO drops the oldest run first, so the runs of all sources take turns by their times.
+        let numbered = (1..).zip(self.windows.values());
+        let runs: BTreeMap<TableId, u64> =
+            numbered.flat_map(|(run, ids)| ids.iter().map(move |id| (*id, run))).collect();
+        for meta in &mut edit.added {
+            self.blob_shares.assign_to(meta);
+            meta.run = runs.get(&meta.id).copied().unwrap_or(meta.run);
+        }
         // A flush numbers its run by its table, which must be higher than every linked run. There
         // can be more run numbers than tables, because runs without keys in the range are not
         // linked.
@@ -293,6 +314,31 @@ fn clip_sums(sums: &Sums, range: &ScanRange, partition_of_group: fn(u16) -> u16)
         }
     }
     clipped
+}
+
+/// The policy of a keyspace, if that is FIFO.
+fn parse_fifo(state: &ManifestState, keyspace: KeyspaceId) -> Option<CompactionPolicy> {
+    let text = state.keyspaces.get(&keyspace)?.policy.as_ref()?;
+    text.parse().ok().filter(CompactionPolicy::is_fifo)
+}
+
+/// A time for each run of level 0 under FIFO, by keyspace, level and run. The times of a keyspace
+/// rise with its runs, even if the clock has not.
+fn date_windows(state: &ManifestState) -> BTreeMap<(KeyspaceId, u8, u64), u64> {
+    let mut times = BTreeMap::new();
+    for meta in state.tables.iter().filter(|meta| meta.level == 0) {
+        let time = times.entry((meta.keyspace, meta.level, meta.run)).or_default();
+        *time = meta.written.newest.max(*time);
+    }
+    times.retain(|(keyspace, ..), _| parse_fifo(state, *keyspace).is_some());
+    let mut newer = BTreeMap::new();
+    for ((keyspace, ..), time) in times.iter_mut().rev() {
+        *time = *newer
+            .entry(*keyspace)
+            .and_modify(|newer| *newer = (*time).min(*newer))
+            .or_insert(*time);
+    }
+    times
 }
 
 /// Numbers the runs of each level by age, from 1. Keys of different sources never overlap, so runs

@@ -109,7 +109,7 @@ stats! {
     compactions,
     /// Compaction steps, each of which writes at most one SSTable and trims the inputs accordingly.
     compaction_steps,
-    /// SSTables deleted without compaction: by the FIFO policy for age or size, or because all of
+    /// SSTables deleted without compaction: by the size limit of FIFO, or because all of
     /// their entries had expired.
     tables_dropped,
     /// Estimate of the bytes that compactions have left to write; current.

@@ -1,11 +1,12 @@
-//! The space of deleted entries is freed without further writes.
+//! The space of deleted and expired entries is freed without further writes.
 
 use crate::engine_support::{
-    TestEngine, delete_key, make_key, make_value, open_engine, put_entry, write_batch,
+    TestEngine, compute_expiry, delete_key, make_key, make_value, open_engine, put_entry,
+    write_batch,
 };
 
 use coronet_lsm::env::Env;
-use coronet_lsm::{EngineStats, KeyspaceId, Options, WriteBatch};
+use coronet_lsm::{Codec, EngineStats, KeyspaceId, KeyspaceOptions, Options, WriteBatch};
 use coronet_sim::{Sim, SimEnv};
 use std::time::Duration;
 
@@ -186,6 +187,70 @@ fn space_is_reclaimed_on_request_although_little_is_hidden_and_writes_go_on() {
             assert!(freed > LARGE_KEYS / 10 * LARGE_BYTES as u64, "{policy}: {freed}");
             let last = engine.get(&make_key(LARGE_KEYS - 1)).await.unwrap();
             assert_eq!(last.map(|value| value.len()), Some(LARGE_BYTES));
+        });
+    }
+}
+
+/// 20 MB in tables that only a reclamation rewrites. Two fifths expire after 10 minutes.
+async fn store_expiring_values(env: &SimEnv, policy: &str, blob_threshold: usize) -> TestEngine {
+    let (compaction, compression) = (policy.parse().unwrap(), [Codec::None; _]);
+    let options = Options {
+        compaction,
+        compression,
+        blob_threshold,
+        memtable_bytes: 1 << 20,
+        ..Options::default()
+    };
+    let engine = open_engine(env, options).await;
+    let expiry = compute_expiry(env, 600_000);
+    for n in 0..1000 {
+        let mut batch = WriteBatch::new();
+        match n % 5 {
+            0 | 1 => batch.put_until(&make_key(n), &[7; 20_000], expiry),
+            _ => batch.put(&make_key(n), &[7; 20_000]),
+        }
+        write_batch(env, &engine, &batch).await;
+    }
+    engine.keyspace(KeyspaceId::DEFAULT).unwrap().reclaim_space().await.unwrap();
+    engine
+}
+
+#[test]
+fn values_that_expire_in_a_resting_run_free_their_space_below_half_of_it() {
+    for blob_threshold in [0, 16 << 10] {
+        let sim = Sim::new(1);
+        let env = &sim.node_env("a");
+        sim.block_on(async {
+            let engine = store_expiring_values(env, "bounded", blob_threshold).await;
+            env.sleep(Duration::from_secs(500)).await;
+            assert!(engine.stats().table_bytes > 20_000_000);
+            env.sleep(Duration::from_secs(200)).await;
+            assert!(engine.stats().table_bytes < 13_500_000, "{:?}", engine.stats());
+        });
+    }
+}
+
+#[test]
+fn reclamation_on_request_gives_all_data_the_current_options() {
+    for (policy, old_threshold, new_threshold) in
+        [("bounded", 0, 0), ("fifo(max=1GiB)", 0, 0), ("bounded", 512, 512), ("bounded", 512, 0)]
+    {
+        let sim = Sim::new(1);
+        let env = &sim.node_env("a");
+        sim.block_on(async {
+            let engine = store_expiring_values(env, policy, old_threshold).await;
+            let (compression, blob_threshold) = (Some([Codec::Zstd; _]), Some(new_threshold));
+            let options =
+                KeyspaceOptions { compression, blob_threshold, ..KeyspaceOptions::default() };
+            engine.alter_keyspace(KeyspaceId::DEFAULT, options).await.unwrap();
+            engine.keyspace(KeyspaceId::DEFAULT).unwrap().reclaim_space().await.unwrap();
+            let stats = engine.stats();
+            assert!(stats.table_bytes < 2_000_000, "{policy}: {stats:?}");
+            assert_eq!(stats.blob_files > 0, new_threshold > 0, "{policy}");
+            assert_eq!(engine.get(&make_key(0)).await.unwrap(), Some(vec![7; 20_000]));
+            env.sleep(Duration::from_secs(601)).await;
+            assert_eq!(engine.get(&make_key(0)).await.unwrap(), None);
+            assert!(engine.get(&make_key(2)).await.unwrap().is_some());
         });
     }
 }

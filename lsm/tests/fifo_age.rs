@@ -1,13 +1,15 @@
-//! FIFO with a time to live: every entry is dropped within 1.1 times its time to live, even if
-//! writes are rare or restarts frequent.
+//! FIFO with a time to live. An entry with an expiry ends then; any other within 1.1 times the time
+//! to live, even if writes are rare or restarts frequent.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::engine_support;
 
 use coronet_lsm::env::{Env, Nanos};
-use coronet_lsm::{CompactionPolicy, Options};
+use coronet_lsm::{CompactionPolicy, Options, WriteBatch};
 use coronet_sim::{Sim, SimEnv};
-use engine_support::{TestEngine, make_key, make_value, open_engine, put_entry};
+use engine_support::{
+    TestEngine, compute_expiry, make_key, make_value, open_engine, put_entry, write_batch,
+};
 use std::time::Duration;
 
 const TTL: Duration = Duration::from_secs(100);
@@ -189,4 +191,42 @@ fn blocks_of_dropped_tables_leave_the_cache() {
         assert_eq!(engine.stats().table_bytes, 0);
         assert_eq!(block_bytes(), 0);
     });
+}
+
+/// Writes for 10 times `TTL`. Every `long_every`th entry lives for 100 times as long.
+fn write_events(long_every: u64) -> (coronet_lsm::EngineStats, u64) {
+    let sim = Sim::new(6);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let engine = open_engine(&env, build_fifo_options()).await;
+        let (start, mut peak_bytes) = (env.now(), 0);
+        let key = |n: u64| n * 37 % 1000;
+        for n in 1..=1000 {
+            sleep_until_elapsed(&env, start, Duration::from_secs(n)).await;
+            let lifetime = if n % long_every == 0 { 100 * TTL } else { TTL };
+            let mut batch = WriteBatch::new();
+            let expiry = compute_expiry(&env, lifetime.as_millis() as u64);
+            batch.put_until(&make_key(key(n)), &make_value(n, 10_000), expiry);
+            write_batch(&env, &engine, &batch).await;
+            peak_bytes = peak_bytes.max(engine.stats().table_bytes);
+        }
+        for n in 1..=1000 {
+            assert_eq!(has_entry(&engine, key(n)).await, n > 900 || n % long_every == 0, "{n}");
+        }
+        (engine.stats(), peak_bytes)
+    })
+}
+
+#[test]
+fn entries_with_one_lifetime_are_dropped_without_a_rewrite() {
+    let (stats, peak_bytes) = write_events(u64::MAX);
+    assert_eq!(stats.compaction_write_bytes, 0);
+    assert!(peak_bytes < 100 * 13_000, "{peak_bytes}");
+}
+
+#[test]
+fn entries_with_a_longer_lifetime_stay_in_few_runs_without_their_neighbors() {
+    let (stats, peak_bytes) = write_events(50);
+    assert!(stats.level_runs[0] <= 25 && peak_bytes < 120 * 15_000, "{peak_bytes}: {stats:?}");
+    assert!(stats.compaction_write_bytes < stats.flush_bytes / 2, "{stats:?}");
 }

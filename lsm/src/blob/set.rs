@@ -70,6 +70,27 @@ impl BlobSet {
         true
     }
 
+    pub fn list_files(&self) -> BTreeSet<TableUid> {
+        self.files.keys().copied().collect()
+    }
+
+    /// The first files of `wanted`, with up to `max_live_bytes` of live data; at least one, if any of
+    /// them is left. Removes the deleted ones from `wanted`.
+    pub fn select_wanted(
+        &self,
+        wanted: &mut BTreeSet<TableUid>,
+        max_live_bytes: u64,
+    ) -> BTreeSet<TableUid> {
+        wanted.retain(|uid| self.files.contains_key(uid));
+        let mut live = 0;
+        let has_room = |uid: &TableUid| {
+            let is_first = live == 0;
+            live += self.files[uid].live_bytes;
+            is_first || live <= max_live_bytes
+        };
+        wanted.iter().copied().take_while(has_room).collect()
+    }
+
     /// The files with the highest shares of garbage: enough to hold half of all garbage, limited to
     /// `max_live_bytes` of live data. Selects at least one file if there is garbage.
     pub fn select_victims(&self, max_live_bytes: u64) -> BTreeSet<TableUid> {

@@ -43,6 +43,7 @@ impl Tree {
                 first: Rc::from(&keys[0].to_be_bytes()[..]),
                 last: Rc::from(&keys[keys.len() - 1].to_be_bytes()[..]),
                 bytes: keys.len() as u64 * ENTRY_BYTES,
+                clipped_bytes: 0,
                 has_deletes: false,
                 is_mostly_deletes: false,
                 oldest_entry: 0,

@@ -36,6 +36,8 @@ pub(crate) struct BlobCollector {
     victims: BTreeSet<TableUid>,
     /// Tables that refer to victims; empty between rounds.
     tables: BTreeSet<TableId>,
+    /// Files that become victims whatever their garbage, so that their values get the current options.
+    outdated: BTreeSet<TableUid>,
     /// Bytes that a round may relocate after the disk was full: one memtable, doubled each round.
     full_disk_budget: Option<u64>,
     /// Set until the compactor has no more work.
@@ -49,6 +51,11 @@ impl BlobCollector {
 
     pub fn collect_thoroughly(&mut self) {
         self.is_thorough = true;
+    }
+
+    pub fn rewrite_files(&mut self, files: BTreeSet<TableUid>) {
+        self.outdated = files;
+        self.collect_thoroughly();
     }
 
     pub fn on_idle(&mut self) {
@@ -83,7 +90,8 @@ impl<E: Env> KeyspaceTree<E> {
         let collector = self.compactor.blobs();
         let is_thorough = collector.is_thorough || collector.full_disk_budget.is_some();
         let divisor = if is_thorough { THOROUGH_START_DIVISOR } else { START_DIVISOR };
-        collector.tables.is_empty() && self.has_garbage_above(divisor)
+        collector.tables.is_empty()
+            && (!collector.outdated.is_empty() || self.has_garbage_above(divisor))
     }
 
     /// Whether a round is due or can continue.
@@ -105,7 +113,11 @@ impl<E: Env> KeyspaceTree<E> {
         }
         let budget = self.compactor.blobs().full_disk_budget.unwrap_or(u64::MAX);
         let budget = budget.min(self.versions.disk_bytes() / ROUND_DIVISOR);
-        let victims = self.versions.blobs().select_victims(budget);
+        let mut victims =
+            self.versions.blobs().select_wanted(&mut self.compactor.blobs_mut().outdated, budget);
+        if victims.is_empty() && self.has_garbage_above(THOROUGH_START_DIVISOR) {
+            victims = self.versions.blobs().select_victims(budget);
+        }
         let mut tables = BTreeSet::new();
         for (_, live) in self.versions.current().tables() {
             if live.blobs().refs().iter().any(|blobs| victims.contains(&blobs.uid)) {
@@ -114,6 +126,7 @@ impl<E: Env> KeyspaceTree<E> {
             self.env.coop().await;
         }
         let mut collector = self.compactor.blobs_mut();
+        collector.outdated.retain(|uid| !victims.contains(uid));
         collector.victims = victims;
         collector.tables = tables;
     }

@@ -10,20 +10,11 @@ use crate::{Millis, TableId};
 /// Bounds one pick, which drops tables of a single run.
 const MAX_DROPPED_TABLES: usize = 256;
 
-/// Drops tables whose entries have all expired.
+/// Drops the tables of one run whose entries have all expired, oldest run first.
 pub(super) fn pick_drop(shape: &Shape, now: Millis) -> Option<CompactionPick> {
-    pick_obsolete(shape, |_, _, run| run.find_expired(now, |expiry| expiry.all))
-}
-
-/// Drops tables of one run, oldest run first. `find` receives a level, the index of a run in it and
-/// the run, and returns the positions of the obsolete tables.
-pub(super) fn pick_obsolete<'a, I: Iterator<Item = usize>>(
-    shape: &'a Shape,
-    find: impl Fn(usize, usize, &'a RunShape) -> I,
-) -> Option<CompactionPick> {
     iter_oldest_first(shape).find_map(|(level, at, run)| {
-        let obsolete = find(level, at, run).filter_map(|position| run.tables.get(position));
-        let droppable = obsolete
+        let droppable = (run.find_expired(now, |expiry| expiry.all))
+            .filter_map(|position| run.tables.get(position))
             .filter(|table| !has_older_overlap(shape, level, at, table))
             .take(MAX_DROPPED_TABLES);
         let tables: Vec<TableId> = droppable.map(|table| table.id).collect();
@@ -43,7 +34,7 @@ pub(super) fn pick_rewrite(shape: &Shape, context: &PickContext<'_>) -> Option<C
 }
 
 /// Each run with its level and its index there.
-fn iter_oldest_first(shape: &Shape) -> impl Iterator<Item = (usize, usize, &RunShape)> {
+pub(super) fn iter_oldest_first(shape: &Shape) -> impl Iterator<Item = (usize, usize, &RunShape)> {
     let levels = shape.levels.iter().enumerate().rev();
     levels.flat_map(|(level, runs)| {
         runs.iter().enumerate().rev().map(move |(at, run)| (level, at, run))

@@ -1,4 +1,4 @@
-//! FIFO: compacts flushes inside time windows, and drops the oldest data by age or total size.
+//! Picks under FIFO: keeps the writes of one time together, so that they expire together.
 //!
 //! Level 0 has one sorted run per flush. From the oldest on, neighbors form a *window* while the
 //! times of their writes span at most [`FifoPolicy::window`] and their bytes 1/20 of the size
@@ -11,15 +11,18 @@
 //! Flushes of uneven size, or windows that are far shorter than the time to live, would leave any
 //! number of runs. Above [`MAX_RUNS`] the smallest neighbors are compacted, whatever their times.
 //!
-//! Whatever policy built the tree, a table is dropped only after all older tables that it overlaps:
-//! older versions must not reappear.
+//! A table is [dropped](super::expired) once all of its entries have expired. One with longer
+//! lifetimes among them is rewritten, which leaves a small *remainder*. Entries without an expiry
+//! end in such a rewrite, once their table has outlived the policy's time to live.
+//!
+//! Only the size limit drops entries that have not expired, oldest run first.
 
 use super::expired;
 use super::picker::{Action, CompactionPick, MAX_INPUT_RUNS, PickContext, pick_in_place};
 use super::policy::FifoPolicy;
 use super::shape::{RunShape, Shape};
 use crate::TableId;
-use crate::version::WriteTimes;
+use crate::version::{Expiry, WriteTimes};
 use std::time::Duration;
 
 /// Number of similar runs that are compacted before their window is complete.
@@ -35,7 +38,9 @@ pub(super) fn pick_fifo(
     policy: &FifoPolicy,
     context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
-    pick_drop(shape, policy, context.wall_micros).or_else(|| pick_window(shape, policy, context))
+    (policy.max_bytes.and_then(|max_bytes| pick_excess(shape, max_bytes)))
+        .or_else(|| pick_expired(shape, policy, context))
+        .or_else(|| pick_window(shape, policy, context))
 }
 
 /// Picks the runs of one window to compact, of the oldest window first.
@@ -116,12 +121,6 @@ fn has_similar_sizes(runs: &[RunShape]) -> bool {
     largest <= sum_bytes(runs) / 8
 }
 
-/// Picks the tables to drop, of one run at a time.
-fn pick_drop(shape: &Shape, policy: &FifoPolicy, wall_micros: u64) -> Option<CompactionPick> {
-    let expired = policy.ttl.and_then(|ttl| pick_expired(shape, ttl, wall_micros));
-    expired.or_else(|| pick_excess(shape, policy.max_bytes?))
-}
-
 /// When a table reaches its time to live: wall clock, microseconds since the Unix epoch.
 pub(super) fn compute_drop_time(newest_entry: u64, ttl: Duration) -> u64 {
     newest_entry.saturating_add(to_micros(ttl))
@@ -131,23 +130,51 @@ fn to_micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The runs of level 0 are ordered by time, and deeper levels are older. So everything older than
-/// an expired run has expired too, even if a clock that was ahead gave it a later time.
-fn pick_expired(shape: &Shape, ttl: Duration, wall_micros: u64) -> Option<CompactionPick> {
-    let last_expired = wall_micros.checked_sub(to_micros(ttl))?;
-    let level0 = &shape.levels[0];
-    let first_expired = level0.iter().position(|run| run.written().newest <= last_expired);
-    expired::pick_obsolete(shape, |level, at, run| {
-        let is_expired = first_expired.is_some_and(|first| level > 0 || at >= first);
-        run.find_written_until(if is_expired { u64::MAX } else { last_expired })
+/// Rewrites what has expired but cannot be dropped, oldest run first. A remainder before that run
+/// joins it, so that remainders stay few.
+fn pick_expired(
+    shape: &Shape,
+    policy: &FifoPolicy,
+    context: &PickContext<'_>,
+) -> Option<CompactionPick> {
+    expired::iter_oldest_first(shape).find_map(|(level, at, run)| {
+        let due = find_due_table(run, policy, context);
+        let runs = &shape.levels[level];
+        let has_remainder =
+            level == 0 && runs.get(at + 1).is_some_and(|older| older.bytes() <= run.bytes());
+        // Tombstones alone never become due, and end only with the older run.
+        let has_ended = || run.find_expired(context.now, |expiry| expiry.all).next().is_some();
+        if has_remainder
+            && (due.is_some() || has_ended())
+            && can_read_runs(&runs[at..at + 2], context)
+        {
+            return pick_in_place(shape, 0, &runs[at..at + 2], context);
+        }
+        Some(expired::pick_in_place(Action::Compact, level, run, vec![due?]))
     })
+}
+
+fn find_due_table(
+    run: &RunShape,
+    policy: &FifoPolicy,
+    context: &PickContext<'_>,
+) -> Option<TableId> {
+    let table_at = |position| run.tables.get(position);
+    let last_outlived = policy.ttl.and_then(|ttl| context.wall_micros.checked_sub(to_micros(ttl)));
+    let outlived = last_outlived.into_iter().flat_map(|time| run.find_written_until(time));
+    let undated = outlived.filter_map(table_at).filter(|table| table.expiry.all == Expiry::NEVER);
+    // A table that expires as a whole within two windows is cheaper to drop then.
+    let soon = context.now.0.saturating_add(policy.window.map_or(0, to_micros) / 1000 * 2);
+    let halved = run.find_expired(context.now, |expiry| expiry.half).filter_map(table_at);
+    let halved =
+        halved.filter(|table| table.expiry.all <= context.now || table.expiry.all.0 > soon);
+    undated.chain(halved).map(|table| table.id).find(|id| !context.unreadable.contains(id))
 }
 
 /// Drops the oldest run if it is in level 0, otherwise its oldest tables, until the others fit
 /// `max_bytes`.
 fn pick_excess(shape: &Shape, max_bytes: u64) -> Option<CompactionPick> {
-    let bytes: u64 = (0..shape.levels.len()).map(|level| shape.level_bytes(level)).sum();
-    let mut excess = bytes.checked_sub(max_bytes).filter(|excess| *excess > 0)?;
+    let mut excess = shape.visible_bytes().checked_sub(max_bytes).filter(|excess| *excess > 0)?;
     let level = shape.last_level();
     let run = shape.levels[level].last()?;
     let tables: Vec<TableId> = match level {
@@ -158,7 +185,7 @@ fn pick_excess(shape: &Shape, max_bytes: u64) -> Option<CompactionPick> {
                 if excess == 0 {
                     break;
                 }
-                excess = excess.saturating_sub(table.bytes);
+                excess = excess.saturating_sub(table.bytes - table.clipped_bytes);
                 oldest.push(table.id);
             }
             oldest
@@ -173,7 +200,6 @@ mod tests {
     use crate::compaction::picker;
     use crate::compaction::{CompactionPolicy, TableShape};
     use crate::stats::LEVELS;
-    use crate::version::Expiry;
     use crate::{Millis, TableId};
     use std::collections::BTreeSet;
     use std::rc::Rc;
@@ -192,23 +218,34 @@ mod tests {
     }
 
     /// A run with keys of the whole key space.
-    fn build_run(number: u64, bytes: u64, oldest_entry: u64, newest_entry: u64) -> RunShape {
+    fn build_run(number: u64, bytes: u64, written: WriteTimes, ttl: Option<Duration>) -> RunShape {
+        let WriteTimes { oldest: oldest_entry, newest: newest_entry } = written;
+        let expire =
+            |at| ttl.map_or(Expiry::NEVER, |ttl| Millis(compute_drop_time(at, ttl) / 1000));
+        let expiry =
+            Expiry { all: expire(newest_entry), half: expire(oldest_entry.midpoint(newest_entry)) };
         let table = TableShape {
             id: TableId(number),
             first: Rc::from(&b"a"[..]),
             last: Rc::from(&b"z"[..]),
             bytes,
+            clipped_bytes: 0,
             has_deletes: false,
             is_mostly_deletes: false,
             oldest_entry,
             newest_entry,
-            expiry: Expiry::default(),
+            expiry,
         };
         RunShape { number, tables: [table].into_iter().collect() }
     }
 
     /// Runs the picks as a compaction would, without overwritten keys.
-    fn apply_pick(runs: &mut Vec<RunShape>, pick: &CompactionPick) -> u64 {
+    fn apply_pick(
+        runs: &mut Vec<RunShape>,
+        pick: &CompactionPick,
+        ttl: Option<Duration>,
+        now: u64,
+    ) -> u64 {
         let names: Vec<u64> =
             pick.upper.iter().map(|(run, _)| *run).chain(pick.output_run).collect();
         let at = runs.iter().position(|run| names.contains(&run.number)).unwrap();
@@ -217,10 +254,18 @@ mod tests {
             return 0;
         }
         let tables = || inputs.iter().flat_map(|run| run.tables.iter());
-        let bytes = tables().map(|table| table.bytes).sum();
-        let oldest = tables().map(|table| table.oldest_entry).min().unwrap();
+        let bytes: u64 = tables().map(|table| table.bytes).sum();
+        let first = tables().map(|table| table.oldest_entry).min().unwrap();
         let newest = tables().map(|table| table.newest_entry).max().unwrap();
-        runs.insert(at, build_run(pick.output_run.unwrap(), bytes, oldest, newest));
+        let oldest = first.max(ttl.map_or(0, |ttl| now.saturating_sub(to_micros(ttl))));
+        if oldest >= newest {
+            return 0;
+        }
+        let bytes = (bytes as f64 * (newest - oldest) as f64 / (newest - first) as f64) as u64;
+        runs.insert(
+            at,
+            build_run(pick.output_run.unwrap(), bytes, WriteTimes { oldest, newest }, ttl),
+        );
         bytes
     }
 
@@ -250,7 +295,8 @@ mod tests {
             let now = n * interval;
             let bytes = flush_bytes(n);
             flushed += bytes;
-            shape.levels[0].insert(0, build_run(n, bytes, now - interval, now));
+            let times = WriteTimes { oldest: now - interval, newest: now };
+            shape.levels[0].insert(0, build_run(n, bytes, times, policy.ttl()));
             let context = PickContext {
                 allowance: Default::default(),
                 positions: &[const { Vec::new() }; LEVELS],
@@ -258,7 +304,7 @@ mod tests {
                 level0_trigger: None,
                 load: None,
                 wall_micros: now,
-                now: Millis(0),
+                now: Millis(now / 1000),
                 unreadable: &BTreeSet::new(),
             };
             while let Some(pick) = picker::pick_job(&shape, &policy, &context) {
@@ -267,7 +313,7 @@ mod tests {
                     "{} runs in one compaction",
                     pick.upper.len()
                 );
-                written += apply_pick(&mut shape.levels[0], &pick);
+                written += apply_pick(&mut shape.levels[0], &pick, policy.ttl(), now);
             }
             let runs = &shape.levels[0];
             let oldest =
@@ -320,31 +366,6 @@ mod tests {
             let amplification = outcome.write_amplification;
             assert!(amplification < 10.0, "written {amplification:.2} times");
         }
-    }
-
-    #[test]
-    fn run_written_while_the_clock_was_ahead_is_dropped_with_the_next_one() {
-        let policy: CompactionPolicy = "fifo(ttl=1000s)".parse().unwrap();
-        let mut shape = Shape { levels: vec![Vec::new(); LEVELS] };
-        let second = 1_000_000;
-        let year = 365 * 86_400 * second;
-        let next = 200 * second;
-        shape.levels[0] = vec![build_run(2, 1, next, next), build_run(1, 1, year, year)];
-        let drop_at = |wall_micros| {
-            let context = PickContext {
-                allowance: Default::default(),
-                positions: &[const { Vec::new() }; LEVELS],
-                has_filter: false,
-                level0_trigger: None,
-                load: None,
-                wall_micros,
-                now: Millis(0),
-                unreadable: &BTreeSet::new(),
-            };
-            picker::pick_job(&shape, &policy, &context).map(|pick| pick.upper)
-        };
-        assert_eq!(drop_at(1_199 * second), None);
-        assert_eq!(drop_at(1_200 * second), Some(vec![(1, vec![TableId(1)])]));
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub(super) enum JobPurpose {
     Rewrite,
     /// Rewrites one SSTable in place to collect the garbage of its blob files.
     Relocation,
-    /// Joins all runs, because the newer ones hide much of the older ones.
+    /// Rewrites all runs, on request or because much of them is obsolete.
     Reclamation,
 }
 
@@ -169,7 +169,11 @@ impl<E: Env> CompactionJob<E> {
             output_level: run.level,
             output_run: Some(run.run),
         };
-        Self::new(pick, versions, policy).map(|job| CompactionJob { purpose, ..job })
+        Self::new(pick, versions, policy).map(|job| job.with_purpose(purpose))
+    }
+
+    pub fn with_purpose(self, purpose: JobPurpose) -> Self {
+        CompactionJob { purpose, ..self }
     }
 
     pub fn count_input_bytes(&self) -> u64 {

@@ -64,6 +64,7 @@ impl Table {
             first: bound.into(),
             last: Rc::from(&last.to_be_bytes()[..]),
             bytes: self.file.len() as u64 * ENTRY_BYTES,
+            clipped_bytes: 0,
             has_deletes: deletes > 0,
             is_mostly_deletes: deletes * 2 >= self.file.len(),
             oldest_entry: self.flushed,

@@ -74,12 +74,13 @@ impl LastLevel {
 /// Compacts SSTables written in the same window of time, and drops the oldest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FifoPolicy {
-    /// Drops a table this long after its newest write; `None` for no limit.
+    /// Entries without an expiry end this long after the newest write of their table; `None` for
+    /// never.
     pub ttl: Option<Duration>,
     /// Drops the oldest tables while all together are larger; `None` for no limit.
     pub max_bytes: Option<u64>,
-    /// Maximum time between the writes in one sorted run: an entry may outlive `ttl` by this.
-    /// `None` for no limit.
+    /// Maximum time between the writes in one sorted run: an expired entry may take space for so
+    /// long. `None` for no limit.
     pub window: Option<Duration>,
 }
 
@@ -176,7 +177,8 @@ impl CompactionPolicy {
         self
     }
 
-    pub(crate) fn is_fifo(&self) -> bool {
+    /// Whether this is [`CompactionPolicy::Fifo`].
+    pub fn is_fifo(&self) -> bool {
         matches!(self, CompactionPolicy::Fifo(_))
     }
 
@@ -204,11 +206,28 @@ impl CompactionPolicy {
         }
     }
 
-    pub(crate) fn ttl(&self) -> Option<Duration> {
+    /// See [`FifoPolicy::ttl`].
+    pub fn ttl(&self) -> Option<Duration> {
         match self {
             CompactionPolicy::Fifo(fifo) => fifo.ttl,
             CompactionPolicy::Tree(_) => None,
         }
+    }
+
+    /// See [`FifoPolicy::max_bytes`].
+    pub fn max_bytes(&self) -> Option<u64> {
+        match self {
+            CompactionPolicy::Fifo(fifo) => fifo.max_bytes,
+            CompactionPolicy::Tree(_) => None,
+        }
+    }
+
+    /// Changes the size limit, if there is one.
+    pub fn map_max_bytes(mut self, change: impl FnOnce(u64) -> u64) -> Self {
+        if let CompactionPolicy::Fifo(fifo) = &mut self {
+            fifo.max_bytes = fifo.max_bytes.map(change);
+        }
+        self
     }
 
     /// Checks all bounds. The error names the parameter and the allowed values.

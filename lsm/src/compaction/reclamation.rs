@@ -1,17 +1,19 @@
-//! Frees the space of deleted and replaced values where the policy sees no reason to compact.
+//! Frees the space of deleted, replaced and expired values where the policy sees no reason to compact.
 //!
 //! A policy weighs runs by their own size, and a tombstone that hides a MiB is tiny. So a task
 //! samples how many bytes are hidden. If they are too many, it flushes the memtables, and the
-//! compactor joins all runs (`docs/decisions/0084-hidden-bytes.md`). None of this is stored.
+//! compactor joins all runs (`docs/decisions/0084-hidden-bytes.md`). It then rewrites in place the
+//! tables that the join has only moved, or all if there was a single run. None of this is stored.
 
+use super::expired::{iter_oldest_first, pick_in_place};
 use super::job::{CompactionJob, JobPurpose};
 use super::join::pick_whole_tree;
-use super::picker::Action;
+use super::picker::{Action, CompactionPick};
 use super::{CompactionPolicy, Shape};
 use crate::engine::KeyspaceTree;
 use crate::env::{Env, Nanos, TaskClass};
 use crate::signal::Signal;
-use crate::{Result, TableId};
+use crate::{Millis, Result, TableId};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -31,16 +33,16 @@ const FULL_DISK_OBSOLETE_DIVISOR: u64 = 16;
 #[derive(Debug, Default)]
 pub(super) struct Reclamation {
     is_watched: Cell<bool>,
-    is_due: Cell<bool>,
-    /// The job that rewrites the joined runs has begun, and not ended.
-    pub is_rewriting: Cell<bool>,
+    is_join_due: Cell<bool>,
+    /// Set until no table with a lower id is left, and no job of the reclamation.
+    rewrite_below: Cell<Option<TableId>>,
     /// Ends the pause of the task.
     wake: Signal,
 }
 
 impl Reclamation {
     pub fn is_due(&self) -> bool {
-        self.is_due.get()
+        self.rewrite_below.get().is_some()
     }
 }
 
@@ -80,20 +82,25 @@ impl<E: Env> KeyspaceTree<E> {
             Err(error) if error.is_disk_full() => {}
             flushed => flushed?,
         }
-        reclamation.is_due.set(true);
-        self.compactor.blobs_mut().collect_thoroughly();
+        self.start_reclamation();
+        self.compactor.blobs_mut().rewrite_files(self.versions.blobs().list_files());
         loop {
             let epoch = self.progress.epoch();
             self.check_readable()?;
             if let Some(error) = self.compaction_health().error_since(failures) {
                 return Err(error);
             }
-            if !reclamation.is_due() && !reclamation.is_rewriting.get() && !self.has_blob_work() {
+            if !reclamation.is_due() && !self.has_blob_work() {
                 return self.unreadable_tables().error().map_or(Ok(()), Err);
             }
             self.compactor.wake_task();
             self.progress.wait_changed(epoch).await;
         }
+    }
+
+    fn start_reclamation(&self) {
+        self.compactor.reclamation.is_join_due.set(!self.compactor.policy().is_fifo());
+        self.compactor.reclamation.rewrite_below.set(Some(self.versions.new_table_id()));
     }
 
     pub fn stop_watch(&self) {
@@ -111,6 +118,7 @@ impl<E: Env> KeyspaceTree<E> {
         let (mut changes, mut changed_at) = (0, self.env.now());
         let mut sampled = None;
         let mut sampled_at: Nanos = self.env.now();
+        let mut next_expiry = None;
         while self.needs_watch() {
             let epoch = reclamation.wake.epoch();
             let now = self.env.now();
@@ -131,9 +139,11 @@ impl<E: Env> KeyspaceTree<E> {
                 Condition::AtRest => !self.compactor.is_running(),
                 Condition::DiskFull => true,
             };
-            if can_sample && sampled != Some(state) && !reclamation.is_due() {
+            let has_aged = now.since(sampled_at) >= SAMPLE_INTERVAL
+                && next_expiry.is_some_and(|at| at <= self.engine.purge_time());
+            if can_sample && (sampled != Some(state) || has_aged) && !reclamation.is_due() {
                 (sampled, sampled_at) = (Some(state), now);
-                self.reclaim_if_worthwhile(condition).await;
+                next_expiry = self.reclaim_if_worthwhile(condition).await;
             }
             reclamation.wake.wait_changed_within(&self.env, epoch, TICK).await;
         }
@@ -141,7 +151,8 @@ impl<E: Env> KeyspaceTree<E> {
         self.on_task_end();
     }
 
-    async fn reclaim_if_worthwhile(&self, condition: Condition) {
+    /// Returns when the next entry of the sample expires.
+    async fn reclaim_if_worthwhile(&self, condition: Condition) -> Option<Millis> {
         let disk_bytes = self.versions.disk_bytes();
         let memtables = self.options().memtable_bytes as u64 * MAX_OBSOLETE_MEMTABLES;
         let allowed = match condition {
@@ -151,11 +162,11 @@ impl<E: Env> KeyspaceTree<E> {
             }
         };
         if disk_bytes <= allowed {
-            return;
+            return None;
         }
         let newer_bytes = self.count_newer_bytes();
         // The scrub reports damage.
-        let Ok(hidden) = self.estimate_hidden_bytes().await else { return };
+        let (hidden, next_expiry) = self.estimate_hidden_bytes().await.ok()?;
         let (hidden, blob_garbage) = match condition {
             // The policy has chosen how much overwrites may hide, and collects blobs in time.
             Condition::Writing => (hidden.saturating_sub(newer_bytes), 0),
@@ -164,17 +175,18 @@ impl<E: Env> KeyspaceTree<E> {
             }
         };
         if hidden + blob_garbage <= allowed {
-            return;
+            return next_expiry;
         }
         if hidden > allowed / 2 {
             // Without space for a flush, the SSTables may still hide enough to make some.
             if self.memtables.borrow().immutable_count() < self.options().max_immutable_memtables {
                 let _ = self.flush().await;
             }
-            self.compactor.reclamation.is_due.set(true);
+            self.start_reclamation();
         }
         self.compactor.blobs_mut().collect_thoroughly();
         self.compactor.wake_task();
+        next_expiry
     }
 
     /// Bytes of the memtables and of all runs but the oldest.
@@ -191,22 +203,35 @@ impl<E: Env> KeyspaceTree<E> {
         suspended: &mut Vec<CompactionJob<E>>,
         unreadable: &BTreeSet<TableId>,
     ) -> Option<CompactionJob<E>> {
-        let is_due = &self.compactor.reclamation.is_due;
-        let is_rewriting = suspended.iter().any(|job| job.purpose == JobPurpose::Reclamation);
-        self.compactor.reclamation.is_rewriting.set(is_rewriting);
-        if is_due.get() && self.compaction_health().is_disk_full() {
+        let Reclamation { is_join_due, rewrite_below, .. } = &self.compactor.reclamation;
+        let bound = rewrite_below.get()?;
+        if self.compaction_health().is_disk_full() {
             suspended.retain(|job| job.purpose != JobPurpose::Policy);
         }
-        if !is_due.get() || !suspended.is_empty() {
+        if !suspended.is_empty() {
             return None;
         }
-        let pick = self
-            .pick_with(|shape, _, context| pick_whole_tree(shape, context), None, unreadable)
-            .filter(|_| !policy.is_fifo());
-        is_due.set(pick.as_ref().is_some_and(|pick| pick.action == Action::Move));
-        let mut job = CompactionJob::new(pick?, &self.versions, policy.clone())?;
-        job.purpose = JobPurpose::Reclamation;
-        self.compactor.reclamation.is_rewriting.set(true);
-        Some(job)
+        let pick_join =
+            || self.pick_with(|shape, _, it| pick_whole_tree(shape, it), None, unreadable);
+        let join = (is_join_due.get() && !policy.is_fifo()).then(pick_join).flatten();
+        is_join_due.set(join.as_ref().is_some_and(|pick| pick.action == Action::Move));
+        let pick = join.or_else(|| pick_older(&self.versions.with(Shape::of), bound, unreadable));
+        rewrite_below.set(pick.as_ref().map(|_| bound));
+        let job = CompactionJob::new(pick?, &self.versions, policy.clone())?;
+        Some(job.with_purpose(JobPurpose::Reclamation))
     }
+}
+
+/// Rewrites in place consecutive tables with ids below `bound`, of the oldest run first.
+fn pick_older(
+    shape: &Shape,
+    bound: TableId,
+    unreadable: &BTreeSet<TableId>,
+) -> Option<CompactionPick> {
+    let is_due = |id: &TableId| *id < bound && !unreadable.contains(id);
+    iter_oldest_first(shape).find_map(|(level, _, run)| {
+        let ids = run.tables.iter().map(|table| table.id);
+        let due: Vec<_> = ids.skip_while(|id| !is_due(id)).take_while(is_due).collect();
+        (!due.is_empty()).then(|| pick_in_place(Action::Compact, level, run, due))
+    })
 }

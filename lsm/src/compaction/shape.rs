@@ -25,6 +25,8 @@ pub(crate) struct TableShape {
     pub last: Rc<[u8]>,
     /// Size of the file and of the blobs that it refers to.
     pub bytes: u64,
+    /// The part of `bytes` outside the visible keys, as an estimate.
+    pub clipped_bytes: u64,
     pub has_deletes: bool,
     /// At least half of the entries are tombstones.
     pub is_mostly_deletes: bool,
@@ -41,6 +43,7 @@ pub(crate) struct TableShape {
 pub(crate) struct ShapeChunk {
     tables: Vec<TableShape>,
     bytes: u64,
+    clipped_bytes: u64,
     has_deletes: bool,
     has_mostly_deletes: bool,
     /// The first time of any [`TableShape::expiry`].
@@ -77,6 +80,7 @@ impl Chunk for ShapeChunk {
         let written = tables.iter().map(TableShape::written).reduce(WriteTimes::cover);
         Rc::new(ShapeChunk {
             bytes: tables.iter().map(|table| table.bytes).sum(),
+            clipped_bytes: tables.iter().map(|table| table.clipped_bytes).sum(),
             has_deletes: tables.iter().any(|table| table.has_deletes),
             has_mostly_deletes: tables.iter().any(|table| table.is_mostly_deletes),
             first_expiry: expiries.min().unwrap_or(Expiry::NEVER),
@@ -281,6 +285,11 @@ pub(crate) fn find_covering_range<'a>(
 impl Shape {
     pub fn level_bytes(&self, level: usize) -> u64 {
         self.levels[level].iter().map(RunShape::bytes).sum()
+    }
+
+    /// After a change of cores, several engines share a file. Each counts its own part.
+    pub fn visible_bytes(&self) -> u64 {
+        self.chunks().map(|chunk| chunk.bytes - chunk.clipped_bytes).sum()
     }
 
     /// The deepest level that has tables.

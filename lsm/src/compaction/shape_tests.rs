@@ -20,6 +20,7 @@ fn build_table(id: u64, first: u32, last: u32) -> TableShape {
         first: Rc::from(&first.to_be_bytes()[..]),
         last: Rc::from(&last.to_be_bytes()[..]),
         bytes: TABLE_BYTES,
+        clipped_bytes: 0,
         has_deletes: false,
         is_mostly_deletes: false,
         oldest_entry: id,

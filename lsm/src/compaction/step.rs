@@ -4,8 +4,9 @@
 //! step ends when the output is full. One manifest edit then adds the output and cuts the keys that
 //! were read off the inputs.
 
+use super::fifo::compute_drop_time;
 use super::job::{CompactionJob, JobInput, JobPurpose};
-use crate::blob::{Blob, BlobReadahead};
+use crate::blob::{Blob, BlobReadahead, BlobWriter};
 use crate::cache::BlockCache;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
@@ -13,7 +14,7 @@ use crate::output::{Output, WrittenTable};
 use crate::pacing::{MIN_IO_BYTES, MIN_PACED_BYTES, Work};
 use crate::read::{CursorOptions, MergeCursor, Source, open_run_source};
 use crate::version::set::Change;
-use crate::version::{LiveTable, OlderRuns, RunId, WriteTimes};
+use crate::version::{Expiry, LiveTable, OlderRuns, RunId, WriteTimes};
 use crate::{EntryKind, EntryRef, Error, Millis, Result, TableId};
 use coronet_probe::{Mark, mark};
 use std::cell::Cell;
@@ -50,6 +51,9 @@ struct StepState<'a, E: Env> {
     tree: &'a KeyspaceTree<E>,
     purpose: JobPurpose,
     now: Millis,
+    /// Entries without an expiry have ended: all inputs have outlived the policy's time to live.
+    is_outlived: bool,
+    has_ended_entry: bool,
     cursor: MergeCursor<E>,
     blob_readahead: BlobReadahead,
     older_runs: OlderRuns<E>,
@@ -72,6 +76,8 @@ struct Progress {
     /// Bytes of the keys and values that were read.
     bytes: u64,
     paused: Duration,
+    /// An entry has ended that readers could see until now.
+    has_ended_entry: bool,
 }
 
 impl<E: Env> KeyspaceTree<E> {
@@ -92,6 +98,9 @@ impl<E: Env> KeyspaceTree<E> {
         let exhausted: Vec<_> = change.obsolete_tables().cloned().collect();
         self.install_change(change).await?;
         self.versions.with(|version| job.advance(version, &finished));
+        if progress.has_ended_entry {
+            self.invalidate_rows();
+        }
         job.read_entries += kept + progress.dropped;
         for (_, live) in &exhausted {
             live.file().evict_blocks(&self.env, &self.cache).await;
@@ -151,6 +160,8 @@ impl<E: Env> KeyspaceTree<E> {
             tree: self,
             purpose: job.purpose,
             now: self.engine.purge_time(),
+            is_outlived: self.is_outlived(job),
+            has_ended_entry: false,
             cursor,
             blob_readahead: BlobReadahead::new(read_limit.clone()),
             older_runs: OlderRuns::new(&self.versions.current(), output_run, &input_runs),
@@ -197,7 +208,15 @@ impl<E: Env> KeyspaceTree<E> {
             }
         };
         bytes += step.unpaced_bytes as u64;
-        Ok(Progress { through, dropped: step.dropped, bytes, paused })
+        let has_ended_entry = step.has_ended_entry;
+        Ok(Progress { through, dropped: step.dropped, bytes, paused, has_ended_entry })
+    }
+
+    fn is_outlived(&self, job: &CompactionJob<E>) -> bool {
+        let (mut tables, now) =
+            (job.inputs.iter().flat_map(JobInput::tables), self.engine.purge_micros());
+        let ttl = job.policy.ttl();
+        ttl.is_some_and(|ttl| tables.all(|live| compute_drop_time(live.written.newest, ttl) <= now))
     }
 
     /// Yields, or sleeps if the pacer requires a pause after `bytes`. Returns the pause.
@@ -223,7 +242,11 @@ impl<E: Env> StepState<'_, E> {
             let bytes = entry.key.len() + entry.value.len();
             compacted_bytes += bytes;
             self.unpaced_bytes += bytes;
-            let entry = entry.expired_as_delete(self.now);
+            let mut entry = entry.expired_as_delete(self.now);
+            if self.is_outlived && entry.expires().is_none_or(|at| at == Expiry::NEVER) {
+                self.has_ended_entry |= entry.kind != EntryKind::Delete;
+                entry = EntryRef { kind: EntryKind::Delete, value: &[], ..entry };
+            }
             let is_shadowed = self.has_last_key && self.last_key == entry.key;
             let mut needs_drain = false;
             let is_kept = if is_shadowed {
@@ -304,7 +327,8 @@ impl<E: Env> StepState<'_, E> {
         Ok(())
     }
 
-    /// Adds the current entry with its value in the new blob file, and advances the cursor.
+    /// Adds the current entry with its value in the new blob file, or in the SSTable if the threshold
+    /// has risen above it. Advances the cursor.
     async fn write_blob(&mut self, output: &mut Output<E>) -> Result<()> {
         let Some(entry) = self.cursor.entry() else { return Ok(()) };
         let tree = self.tree;
@@ -319,10 +343,15 @@ impl<E: Env> StepState<'_, E> {
             }
             None => entry.visible(Millis(0)).unwrap_or_default(),
         };
-        let handle =
-            output.write_blob(tree, 0, |writer| writer.push_piece(&entry, value, None)).await?;
-        let is_warm = self.cursor.is_warm();
-        output.push(EntryRef { kind: EntryKind::Blob, value: &handle, ..entry }, is_warm)?;
+        let (kind, stored) = match entry.expires().filter(|at| *at != Expiry::NEVER) {
+            _ if output.is_large_value(value) => {
+                let push = |writer: &mut BlobWriter<E>| writer.push_piece(&entry, value, None);
+                (EntryKind::Blob, output.write_blob(tree, 0, push).await?)
+            }
+            Some(at) => (EntryKind::PutUntil, [&at.0.to_le_bytes(), value].concat()),
+            None => (EntryKind::Put, value.to_vec()),
+        };
+        output.push(EntryRef { kind, value: &stored, ..entry }, self.cursor.is_warm())?;
         output.drain().await?;
         entry.key.clone_into(&mut self.last_key);
         self.has_last_key = true;

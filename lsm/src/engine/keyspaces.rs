@@ -355,8 +355,9 @@ impl<E: Env> Keyspace<E> {
         self.tree.compact().await
     }
 
-    /// Rewrites the keyspace into one run, which frees the space of all deleted and replaced values
-    /// unless the policy is FIFO. Needs free space for a few SSTables. Writes may go on meanwhile.
+    /// Rewrites all SSTables and blob files with the current options, and frees the space of expired
+    /// values. Unless the policy is FIFO it leaves one run, without deleted and replaced values.
+    /// Needs free space for a few SSTables and 1/8 of the blobs. Writes may go on meanwhile.
     pub async fn reclaim_space(&self) -> Result<()> {
         self.tree.reclaim_space().await
     }

@@ -52,7 +52,7 @@ impl<'a, E: Env> NewEngine<'a, E> {
             options,
             meta: TableMeta { id, uid: TableUid(self.env.random()), ..old.clone() },
             writer: None,
-            expiry: ExpiryBuilder::default(),
+            expiry: ExpiryBuilder::new(crate::Millis(old.written.newest / 1000)),
             last_key: Vec::new(),
             value: Vec::new(),
         }

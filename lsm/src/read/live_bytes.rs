@@ -6,8 +6,8 @@ use crate::block::{Block, BlockCursor, SearchResult};
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::table::{Index, Table};
-use crate::version::{LiveTable, Run, Version};
-use crate::{EntryRef, Result, Seq, key_hash};
+use crate::version::{Expiry, LiveTable, Run, Version};
+use crate::{EntryRef, Millis, Result, Seq, key_hash};
 use std::f64::consts::GOLDEN_RATIO;
 
 /// The runs share these by their size. Each gets at least one.
@@ -31,7 +31,7 @@ struct Share {
     live: f64,
     sampled: f64,
     entries: usize,
-    /// The size of the sampled entries, and of those that newer ones hide.
+    /// The size of the sampled entries, and of those that have expired or that newer ones hide.
     entry_bytes: f64,
     hidden: f64,
 }
@@ -40,6 +40,7 @@ struct Share {
 struct Estimate {
     live: f64,
     hidden: f64,
+    next_expiry: Option<Millis>,
 }
 
 impl Share {
@@ -60,6 +61,8 @@ impl Share {
 struct RunSample {
     blocks: Share,
     blobs: Share,
+    /// The first one that has not passed.
+    next_expiry: Option<Millis>,
 }
 
 impl<E: Env> KeyspaceTree<E> {
@@ -67,9 +70,11 @@ impl<E: Env> KeyspaceTree<E> {
         Ok(self.sample_tree(measure).await?.live as u64)
     }
 
-    /// Bytes on disk of the entries that have a newer version, in an SSTable or a memtable.
-    pub(crate) async fn estimate_hidden_bytes(&self) -> Result<u64> {
-        Ok(self.sample_tree(|_, _| 0).await?.hidden as u64)
+    /// Bytes on disk of the entries that have expired or have a newer version, in an SSTable or a
+    /// memtable. Also returns when the next entry of the sample expires.
+    pub(crate) async fn estimate_hidden_bytes(&self) -> Result<(u64, Option<Millis>)> {
+        let estimate = self.sample_tree(|_, _| 0).await?;
+        Ok((estimate.hidden as u64, estimate.next_expiry))
     }
 
     async fn sample_tree(&self, measure: Measure) -> Result<Estimate> {
@@ -92,6 +97,7 @@ impl<E: Env> KeyspaceTree<E> {
             }
             sample.blocks.extrapolate(run.bytes.data, &mut estimate);
             sample.blobs.extrapolate(blob_bytes, &mut estimate);
+            estimate.next_expiry = estimate.next_expiry.into_iter().chain(sample.next_expiry).min();
         }
         Ok(estimate)
     }
@@ -180,7 +186,11 @@ impl<E: Env> KeyspaceTree<E> {
             return Ok(());
         }
         let is_replaced = is_replaced(version, live, entry.key).await?;
-        let is_hidden = is_replaced || self.is_in_memtable(entry.key);
+        let expiry = entry.expires().filter(|at| *at != Expiry::NEVER);
+        let is_expired = expiry.is_some_and(|at| at <= self.engine.purge_time());
+        let is_hidden = is_replaced || is_expired || self.is_in_memtable(entry.key);
+        sample.next_expiry =
+            sample.next_expiry.into_iter().chain(expiry.filter(|_| !is_hidden)).min();
         let value = entry.visible(self.engine.now()).filter(|_| !is_replaced);
         if let Some(blob) = BlobHandle::of(&entry) {
             let bytes = weight * blob.disk_bytes() as f64;

@@ -123,6 +123,11 @@ impl<E: Env> Scan<E> {
         if self.remaining > 0 { self.entry_in_range() } else { None }
     }
 
+    /// Whether the current entry has expired by `now`; see [`ScanOptions::include_expired`].
+    pub fn has_expired(&self, now: Millis) -> bool {
+        self.cursor.entry().and_then(|entry| entry.expires()).is_some_and(|at| at <= now)
+    }
+
     /// By how much the current value is shorter than the stored one; 0 unless it is a head.
     pub fn omitted_bytes(&self) -> usize {
         self.blob.as_ref().map_or(0, |_| self.omitted_bytes)

@@ -6,9 +6,9 @@ use crate::blob::BlobHandle;
 use crate::{EntryKind, EntryRef, Millis};
 use std::collections::BTreeMap;
 
-/// Distinct expiry times tracked per table. If there are more, all are rounded up to a coarser
-/// unit.
-const MAX_TRACKED_TIMES: usize = 64;
+const EXACT_LIFETIMES: usize = 64;
+/// Further ones are rounded up to so many significant bits: by at most 1/32, to at most 2,000 values.
+const LIFETIME_BITS: u32 = 6;
 
 /// Wall clock in milliseconds since the Unix epoch, or [`Expiry::NEVER`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,17 +36,21 @@ impl Default for Expiry {
 }
 
 /// Computes the [`Expiry`] of a table from its entries.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ExpiryBuilder {
+    now: Millis,
     latest: u64,
     /// Key and value bytes of all entries.
     total_bytes: u64,
-    /// Key and value bytes by expiry time, in units of `1 << shift` milliseconds, rounded up.
-    bytes_by_time: BTreeMap<u64, u64>,
-    shift: u32,
+    /// Key and value bytes by their lifetime from `now`, in milliseconds.
+    bytes_by_lifetime: BTreeMap<u64, u64>,
 }
 
 impl ExpiryBuilder {
+    pub fn new(now: Millis) -> Self {
+        ExpiryBuilder { now, latest: 0, total_bytes: 0, bytes_by_lifetime: BTreeMap::new() }
+    }
+
     pub fn add(&mut self, entry: &EntryRef<'_>) {
         let value_bytes = BlobHandle::of(entry).map_or(entry.value.len(), |blob| blob.value_bytes);
         let bytes = (entry.key.len() + value_bytes) as u64;
@@ -58,29 +62,24 @@ impl ExpiryBuilder {
             EntryKind::PutUntil | EntryKind::Blob => {
                 let expiry = entry.expires().unwrap_or(Expiry::NEVER).0;
                 self.latest = self.latest.max(expiry);
-                *self.bytes_by_time.entry(expiry.div_ceil(1 << self.shift)).or_default() += bytes;
-                while self.bytes_by_time.len() > MAX_TRACKED_TIMES {
-                    self.double_unit();
-                }
+                let lifetime = expiry.saturating_sub(self.now.0);
+                let is_exact = self.bytes_by_lifetime.len() < EXACT_LIFETIMES;
+                let shift = lifetime.bit_width().saturating_sub(LIFETIME_BITS);
+                let unit = if is_exact { 1 } else { 1 << shift };
+                let rounded = lifetime.div_ceil(unit).saturating_mul(unit);
+                *self.bytes_by_lifetime.entry(rounded).or_default() += bytes;
             }
-        }
-    }
-
-    fn double_unit(&mut self) {
-        self.shift += 1;
-        for (time, bytes) in std::mem::take(&mut self.bytes_by_time) {
-            *self.bytes_by_time.entry(time.div_ceil(2)).or_default() += bytes;
         }
     }
 
     pub fn expiry(&self) -> Expiry {
         let mut expired = 0;
-        let half = self.bytes_by_time.iter().find(|(_, bytes)| {
+        let half = self.bytes_by_lifetime.iter().find(|(_, bytes)| {
             expired += *bytes;
             expired * 2 >= self.total_bytes
         });
         // Rounding up may have moved `half` past the last expiry.
-        let half = half.map(|(time, _)| time.saturating_mul(1 << self.shift).min(self.latest));
+        let half = half.map(|(time, _)| time.saturating_add(self.now.0).min(self.latest));
         Expiry { all: Millis(self.latest), half: half.map_or(Expiry::NEVER, Millis) }
     }
 }
@@ -101,7 +100,7 @@ mod tests {
 
     #[test]
     fn table_with_a_plain_put_never_expires_as_a_whole() {
-        let mut builder = ExpiryBuilder::default();
+        let mut builder = ExpiryBuilder::new(Millis(404));
         add_entry(&mut builder, EntryKind::Delete, 0, 0);
         assert_eq!(builder.expiry(), Expiry { all: Millis(0), half: Expiry::NEVER });
         add_entry(&mut builder, EntryKind::PutUntil, 500, 100);
@@ -112,6 +111,14 @@ mod tests {
         assert_eq!(builder.expiry(), Expiry { all: Expiry::NEVER, half: Millis(700) });
         add_entry(&mut builder, EntryKind::Put, 0, 1000);
         assert_eq!(builder.expiry(), Expiry::default());
+    }
+
+    #[test]
+    fn one_long_lifetime_does_not_delay_the_short_ones() {
+        let mut builder = ExpiryBuilder::new(Millis(1 << 40));
+        add_entry(&mut builder, EntryKind::PutUntil, 1 << 50, 10);
+        (1..=1000).for_each(|n| add_entry(&mut builder, EntryKind::PutUntil, (1 << 40) + n, 10));
+        assert_eq!(builder.expiry().half, Millis((1 << 40) + 504));
     }
 
     #[test]
@@ -128,7 +135,7 @@ mod tests {
         fn times_are_never_early_and_at_most_slightly_late(
             entries in proptest::collection::vec((0..3u8, any::<u32>(), 0..200usize), 1..400),
         ) {
-            let mut builder = ExpiryBuilder::default();
+            let mut builder = ExpiryBuilder::new(Millis(0));
             let kinds = [EntryKind::Delete, EntryKind::PutUntil, EntryKind::PutUntil];
             let mut total = 0;
             let mut timed: Vec<(u64, u64)> = Vec::new();

@@ -106,6 +106,17 @@ impl<E: Env> RunChunk<E> {
     }
 }
 
+/// Assumes that the first bytes of the keys spread evenly, as partitions do.
+fn estimate_clipped_bytes<E: Env>(live: &LiveTable<E>) -> u64 {
+    let to_number = |key: &[u8]| {
+        (0..8).fold(0.0, |sum, at| sum * 256.0 + f64::from(*key.get(at).unwrap_or(&0)))
+    };
+    let whole = to_number(&live.info().largest) - to_number(&live.info().smallest);
+    let visible = to_number(live.largest()) - to_number(live.smallest());
+    let share = if whole > 0.0 { 1.0 - visible / whole } else { 0.0 };
+    (live.bytes() as f64 * share.clamp(0.0, 1.0)) as u64
+}
+
 fn describe_table<E: Env>(live: &LiveTable<E>) -> TableShape {
     let info = live.info();
     TableShape {
@@ -113,6 +124,7 @@ fn describe_table<E: Env>(live: &LiveTable<E>) -> TableShape {
         first: live.bounds().first.clone(),
         last: live.bounds().last.clone(),
         bytes: live.bytes() + live.blobs().bytes(),
+        clipped_bytes: estimate_clipped_bytes(live),
         has_deletes: info.deletes > 0,
         is_mostly_deletes: info.deletes * 2 >= info.entries,
         oldest_entry: live.written.oldest,

@@ -47,7 +47,7 @@ fn fifo_drop_invalidates_cached_rows() {
         }
         assert!(engine.stats().row_cache_hits > 0, "no read was served from the row cache");
         env.sleep(Duration::from_secs(120)).await;
-        assert_eq!(engine.stats().tables_dropped, 1);
+        assert_eq!(engine.stats().table_bytes, 0);
         for n in 0..40 {
             assert_eq!(engine.get(&make_key(n)).await.unwrap(), None, "key {n}");
         }

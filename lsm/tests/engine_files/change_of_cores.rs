@@ -172,3 +172,59 @@ fn change_of_cores_reads_little_of_a_divided_table() {
         assert_eq!(scan_contents(&engine, ScanRange::default()).await.len(), 220);
     });
 }
+
+#[test]
+fn size_limit_of_fifo_drops_nothing_at_a_change_of_cores_and_then_the_oldest_data() {
+    let sim = Sim::new(8);
+    let env = sim.node_env("a");
+    let options = Options { memtable_bytes: 1 << 20, ..Options::tiny() };
+    let open = async |generation, n, max_bytes: u64| {
+        let dir = make_core_path(generation, n);
+        let engine = Engine::open(env.clone(), &dir, options.clone()).await.unwrap();
+        engine.compact().await.unwrap();
+        engine.set_policy(CompactionPolicy::fifo(None, Some(max_bytes))).await.unwrap();
+        engine.compact().await.unwrap();
+        engine
+    };
+    let list_times = async |engine: &Engine<SimEnv>| {
+        let keys = scan_contents(engine, ScanRange::default()).await.into_keys();
+        Vec::from_iter(keys.map(|key| key[1]).collect::<std::collections::BTreeSet<_>>())
+    };
+    sim.block_on(async {
+        // The first core has 4 old runs and 4 new ones, the second 4 between them.
+        let engines = [open(1, 0, 600_000).await, open(1, 1, 600_000).await];
+        for time in 0..12 {
+            let core = u8::from((4..8).contains(&time));
+            for first in (0..120).step_by(10) {
+                put_entry(
+                    &env,
+                    &engines[usize::from(core)],
+                    &[120 * core + first, time],
+                    &make_value(time.into(), 5000),
+                )
+                .await;
+            }
+            engines[usize::from(core)].flush().await.unwrap();
+            env.sleep(Duration::from_secs(1)).await;
+        }
+        for engine in engines {
+            engine.close().await.unwrap();
+        }
+        let sources = [0, 1].map(|n| make_core_path(1, n));
+        link_into(&env, &sources, &make_core_path(2, 0), &compute_core_range(0, 1), &options)
+            .await
+            .unwrap();
+        let joined = open(2, 0, 1_200_000).await;
+        assert_eq!(list_times(&joined).await, Vec::from_iter(0..12));
+        let limit = joined.stats().table_bytes * 17 / 24;
+        joined.close().await.unwrap();
+        let joined = open(2, 0, limit).await;
+        assert_eq!(list_times(&joined).await, Vec::from_iter(4..12));
+        joined.close().await.unwrap();
+        let quarter = compute_core_range(0, 4);
+        link_into(&env, &[make_core_path(2, 0)], &make_core_path(3, 0), &quarter, &options)
+            .await
+            .unwrap();
+        assert_eq!(list_times(&open(3, 0, limit / 4).await).await, Vec::from_iter(8..12));
+    });
+}

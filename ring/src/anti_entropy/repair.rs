@@ -47,7 +47,7 @@ struct KeyRepair {
 }
 
 /// Why a session repairs only the local replica. The other one may have a full disk, or have
-/// dropped old keys on purpose (FIFO compaction).
+/// dropped old keys on purpose (the size limit of FIFO).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pull {
     /// This node gains the partition.

@@ -18,7 +18,9 @@ impl ClusterVersion {
     /// The formats and messages that this release always uses, whatever the topology says.
     pub const OLDEST: ClusterVersion = ClusterVersion(3);
     /// The newest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion(3);
+    pub const NEWEST: ClusterVersion = ClusterVersion(4);
+    /// The definition of a keyspace can have the option `fifo_since`.
+    pub const FIFO_SINCE: ClusterVersion = ClusterVersion(4);
 
     /// The change by which an operator asks a node to raise the cluster to this version.
     pub fn encode_request(self) -> [u8; 2] {

@@ -41,6 +41,7 @@ pub use control::Control;
 pub use coronet_ring::CoreId;
 pub use counters::{CoreStats, NodeStats, OpLatencies};
 pub use env::{ConnKind, DIAL_TIMEOUT, NodeEnv, OutputState};
+pub use keyspaces::normalize_policy;
 pub use live_settings::RespSettings;
 pub use live_settings::{BlindWrites, LiveSettings};
 pub use message::control_layout::{ControlId, MAX_CONTROL_CORES};

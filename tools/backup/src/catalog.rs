@@ -8,7 +8,8 @@ use std::fmt;
 use std::num::ParseIntError;
 use std::time::{Duration, UNIX_EPOCH};
 
-use coronet_ring::Conflicts;
+use coronet_lsm::CompactionPolicy;
+use coronet_ring::{Conflicts, Hlc};
 use serde::{Deserialize, Serialize};
 
 /// Size of all chunks of a file but the last.
@@ -86,6 +87,8 @@ impl StoredCatalog {
     }
 }
 
+pub(super) const FIFO_SINCE: &str = "fifo_since";
+
 /// Values by name, as the KEYSPACE operation lists them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyspaceSettings(pub BTreeMap<String, String>);
@@ -96,6 +99,22 @@ impl KeyspaceSettings {
             Some("lww") => Conflicts::LastWriteWins,
             _ => Conflicts::Siblings,
         }
+    }
+
+    fn policy(&self) -> Option<CompactionPolicy> {
+        self.0.get("compaction")?.parse().ok()
+    }
+
+    /// Whether an earlier release has defined the FIFO policy, whose size limit then holds per core.
+    pub(super) fn has_inherited_fifo(&self) -> bool {
+        self.policy().is_some_and(|policy| policy.is_fifo()) && !self.0.contains_key(FIFO_SINCE)
+    }
+
+    /// The lifetime of a restored value that was written at this time and has no expiry. The node
+    /// would count it from the write, and so end the values of an old backup at once.
+    pub(super) fn find_fifo_lifetime(&self, written: Hlc) -> Option<Duration> {
+        let since = self.0.get(FIFO_SINCE).and_then(|since| since.parse().ok());
+        self.policy()?.ttl().filter(|_| written.micros() / 1000 < since.unwrap_or(u64::MAX))
     }
 
     pub fn replicas(&self) -> usize {

@@ -4,7 +4,7 @@ use coronet_net::codec::{KeyspaceAction, KeyspaceRequest, Request, Settings};
 use coronet_ring::KeyspaceId;
 use coronet_ring::keyspace::REUSE_NAME;
 
-use super::catalog::KeyspaceSettings;
+use super::catalog::{FIFO_SINCE, KeyspaceSettings};
 use super::transport::retry_request;
 use super::{BackupError, Destination, Result, Transport};
 
@@ -61,6 +61,7 @@ async fn define_keyspace(
     let send = async |extra: Option<(&str, &str)>| {
         let mut buffer = Vec::new();
         let pairs = wanted.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let pairs = pairs.chain(wanted.has_inherited_fifo().then_some((FIFO_SINCE, "")));
         let settings = Settings::encode(pairs.chain(extra), &mut buffer);
         let request = Request::Keyspace(KeyspaceRequest { action, name, settings });
         retry_request(transport, async || {

@@ -123,12 +123,11 @@ async fn restore_object(
     found: &BackupObject<'_>,
     clock: Option<&RestoreClock>,
 ) -> Result<Option<KeyOutcome>> {
-    let conflicts = reader.catalog.keyspaces[found.keyspace].conflicts();
     let now = transport.wall_micros() / 1000;
     let limits = transport.limits();
     let value = RestoredValue::prepare(
         &found.object,
-        conflicts,
+        &reader.catalog.keyspaces[found.keyspace],
         now,
         limits.max_value as usize,
         options.run_id,

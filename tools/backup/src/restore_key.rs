@@ -9,8 +9,9 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::context::count_entries;
 use coronet_ring::causality::restore::{advance_parts, bind_to_run, encode_parts};
 use coronet_ring::data_types::read_value;
-use coronet_ring::{Conflicts, Expiry, Hlc, ObjectError, ObjectRef, select_visible};
+use coronet_ring::{Expiry, Hlc, ObjectError, ObjectRef, select_visible};
 
+use super::catalog::KeyspaceSettings;
 use super::restore_clock::RestoreClock;
 use super::transport::retry_request;
 use super::{Destination, Transport};
@@ -37,18 +38,32 @@ pub struct RestoredValue<'a> {
     siblings: Vec<VisibleSibling<'a>>,
     /// The values of the RESTORE requests.
     parts: Vec<Vec<u8>>,
+    /// The parts have an expiry that the saved value lacks.
+    is_dated: bool,
+}
+
+/// Encodes the object with this expiry for the siblings that have none.
+fn add_expiry(object: &ObjectRef<'_>, expiry: Expiry) -> Result<Vec<u8>, ObjectError> {
+    let (mut object, mut bytes) = (object.to_owned(), Vec::new());
+    object
+        .siblings
+        .iter_mut()
+        .filter(|it| it.expiry == Expiry::NEVER)
+        .for_each(|it| it.expiry = expiry);
+    object.encode(&mut bytes).map(|()| bytes)
 }
 
 impl<'a> RestoredValue<'a> {
     /// `None` if a reader sees no value at `now`, in milliseconds since the Unix epoch.
     pub fn prepare(
         object: &'a [u8],
-        conflicts: Conflicts,
+        settings: &KeyspaceSettings,
         now: u64,
         max_value_bytes: usize,
         run_id: u64,
     ) -> Result<Option<Self>, ObjectError> {
         let object = ObjectRef::decode(object)?;
+        let conflicts = settings.conflicts();
         let mut siblings = Vec::new();
         for sibling in select_visible(&object, conflicts, now) {
             let value = match sibling.typed {
@@ -62,9 +77,17 @@ impl<'a> RestoredValue<'a> {
         if siblings.is_empty() {
             return Ok(None);
         }
-        let parts = encode_parts(&object, conflicts, max_value_bytes)?;
+        let is_lasting = object.expiry() == Expiry::NEVER;
+        let lifetime =
+            is_lasting.then(|| settings.find_fifo_lifetime(object.latest_hlc())).flatten();
+        let dated = lifetime
+            .map(|it| add_expiry(&object, Expiry::after(Hlc::from_micros(now * 1000), Some(it))));
+        let dated = dated.transpose()?;
+        let written = dated.as_deref().map_or(Ok(object), ObjectRef::decode)?;
+        let parts = encode_parts(&written, conflicts, max_value_bytes)?;
         let parts = parts.iter().map(|part| bind_to_run(part, run_id));
-        Ok(Some(Self { siblings, parts: parts.collect::<Result<_, _>>()? }))
+        let parts = parts.collect::<Result<_, _>>()?;
+        Ok(Some(Self { siblings, parts, is_dated: dated.is_some() }))
     }
 
     pub fn is_too_large(&self, key: &[u8], limits: &Limits) -> bool {
@@ -79,7 +102,7 @@ impl<'a> RestoredValue<'a> {
         reply.iter().all(|found| {
             let index = unmatched.iter().position(|saved| {
                 (can_be_later || saved.hlc == found.hlc)
-                    && saved.expiry == found.expiry
+                    && (self.is_dated || saved.expiry == found.expiry)
                     && saved.value == found.value
             });
             index.map(|index| unmatched.swap_remove(index)).is_some()
@@ -159,6 +182,8 @@ impl KeyRestore<'_> {
 #[cfg(test)]
 mod tests {
     use coronet_net::codec::{GetReplyWriter, ReplySibling};
+    use coronet_ring::causality::update::{Change, apply};
+    use coronet_ring::{Actor, Dot};
 
     use super::*;
 
@@ -166,7 +191,11 @@ mod tests {
     fn choose_outcome_with_one_sibling(parts: usize) -> KeyOutcome {
         let expiry = Expiry::NEVER;
         let saved = [1, 2].map(|hlc| VisibleSibling { hlc: Hlc(hlc), expiry, value: b"v".into() });
-        let value = RestoredValue { siblings: saved.into(), parts: vec![Vec::new(); parts] };
+        let value = RestoredValue {
+            siblings: saved.into(),
+            parts: vec![Vec::new(); parts],
+            is_dated: false,
+        };
         let mut body = Vec::new();
         let mut reply = GetReplyWriter::new(&mut body);
         reply.push(ReplySibling {
@@ -180,6 +209,25 @@ mod tests {
         let restore =
             KeyRestore { keyspace: "default", key: b"k", value, overwrite: false, clock: None };
         restore.choose_outcome(&GetReply::decode(&body).unwrap())
+    }
+
+    #[test]
+    fn value_of_an_inherited_fifo_policy_gets_its_lifetime_from_the_restore() {
+        let mut object = Vec::new();
+        let change = Change { value: Some(b"v"), ..Change::default() };
+        apply(None, &change, Dot::new(Actor(1), 0), Hlc::from_micros(5000), &mut object).unwrap();
+        for (since, expiry) in
+            [(None, Expiry(9000)), (Some("6"), Expiry(9000)), (Some("0"), Expiry::NEVER)]
+        {
+            let pairs = [("compaction", Some("fifo(ttl=1s)")), ("fifo_since", since)];
+            let pairs = pairs.into_iter().filter_map(|(name, it)| Some((name.into(), it?.into())));
+            let value =
+                RestoredValue::prepare(&object, &KeyspaceSettings(pairs.collect()), 8000, 99, 1);
+            assert_eq!(
+                ObjectRef::decode(&value.unwrap().unwrap().parts[0]).unwrap().expiry(),
+                expiry
+            );
+        }
     }
 
     #[test]

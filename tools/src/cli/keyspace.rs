@@ -82,7 +82,8 @@ fn list_losses(new: &SettingArgs, old: &KeyspaceInfo) -> Vec<String> {
     {
         losses.push(format!(
             "within seconds, {policy} deletes the stored data of {name} that exceeds its limits, on \
-             all nodes; another policy does not bring it back"
+             all nodes; under max that can be data of any age, because other policies mix old and \
+             new; another policy does not bring it back"
         ));
     }
     if new.lww && find("conflicts") != Some("lww") {

@@ -52,7 +52,7 @@ impl RepairingNode {
             // The client's text would name the keyspace of its connection.
             Some(ErrorCode::UnknownKeyspace) if args.name.is_some() => {
                 let text = format!(
-                    "unknown keyspace {keyspace:?}, or it has FIFO compaction, whose replicas are \
+                    "unknown keyspace {keyspace:?}, or it has fifo(max), whose replicas are \
                      not compared: see `coronet keyspace ls`"
                 );
                 CliError::new(Exit::Unavailable, text)

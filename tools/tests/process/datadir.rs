@@ -125,7 +125,7 @@ fn dump_and_verify_accept_an_intact_data_directory() {
         "generation 1: the engines are in gen-000001",
         "clean_shutdown: clean shutdown record, format 1",
         " UTC (",
-        "cluster: cluster state, format 4",
+        "cluster: cluster state, format 5",
         "rack \"attic\"",
         "  keyspace docs (",
         "ttl=300d",
@@ -345,7 +345,7 @@ fn files_of_an_older_release_are_not_judged() {
         ("verify", "node/gen-000002/core-000", "version 7, this release reads version 11"),
         ("dump", "node/node", "version 1, this release reads version 3"),
         ("dump", "node/keyspaces", "has the keyspaces of"),
-        ("dump", "cluster/member-1/cluster", "version 1, this release reads version 4"),
+        ("dump", "cluster/member-1/cluster", "version 1, this release reads version 5"),
     ] {
         let output = run_datadir(verb, &[&find_old_sample(name)]);
         let (out, err) = decode_output(&output);

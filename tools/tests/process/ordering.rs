@@ -193,7 +193,7 @@ fn setting_of_one_node_makes_the_databases_linearizable_on_all() {
     assert!(cluster.read_log(0).contains("cannot switch db2: w is available"));
     expect_failure(addr, "keyspace set db1 --linearizable no", 2, "resp.databases");
     expect_failure(addr, "keyspace set db1 --r available", 2, "always needs a majority");
-    expect_failure(addr, "keyspace create db3 --compaction fifo(ttl=7d)", 2, "FIFO");
+    expect_failure(addr, "keyspace create db3 --compaction fifo(max=1GB)", 2, "FIFO");
     assert!(run_line(addr, "keyspace create db3").contains("linearizable"));
 }
 

@@ -49,7 +49,15 @@ fn standalone_node_starts_at_version_3() {
     };
     wait_until("the new keyspace has the new default", || has_bounded("later"));
     assert!(!has_bounded("default"), "a keyspace with data keeps its policy");
-    assert!(run_line(&node.addr, "cluster upgrade").contains("version 3 is the newest"));
+    let is_per_node = |name: &str| {
+        run_line(&node.addr, &format!("keyspace create {name} --compaction fifo(max=1GiB)"));
+        let listed = run_line(&node.addr, "keyspace ls");
+        listed.lines().any(|line| line.starts_with(name) && line.contains("fifo_since="))
+    };
+    assert!(!is_per_node("before"), "the previous release must read the definition");
+    assert!(run_line(&node.addr, "cluster upgrade --yes").contains("from 3 to 4"));
+    assert!(is_per_node("after"));
+    assert!(run_line(&node.addr, "cluster upgrade").contains("version 4 is the newest"));
 }
 
 #[test]

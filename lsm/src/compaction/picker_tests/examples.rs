@@ -54,7 +54,7 @@ fn ascending_keys_are_moved_not_rewritten() {
 }
 
 #[test]
-fn table_that_hides_older_versions_survives_its_fifo_ttl() {
+fn table_that_hides_older_versions_is_not_dropped_at_its_fifo_ttl() {
     let mut tree = Tree::default();
     tree.flush_keys(&[(1, false), (9, false)]);
     tree.flush_keys(&[(1, false)]);
@@ -62,7 +62,7 @@ fn table_that_hides_older_versions_survives_its_fifo_ttl() {
     // The oldest data has a later write time than the table that hides it, as after compactions.
     let mut tables: Vec<Table> = std::mem::take(&mut tree.runs).into_values().flatten().collect();
     tables[0].flushed = 1_000_000_000;
-    let third = tables[2].id;
+    let second = tables[1].id;
     tree.runs.insert(RunId { level: 1, run: 2 }, tables.split_off(1));
     tree.runs.insert(RunId { level: 2, run: 1 }, tables);
     let positions = [const { Vec::new() }; LEVELS];
@@ -70,8 +70,8 @@ fn table_that_hides_older_versions_survives_its_fifo_ttl() {
     let by_age = CompactionPolicy::fifo(Some(Duration::from_secs(100)), None);
     assert_eq!(pick_job(&tree.to_shape(), &by_age, &at(5)), None);
     let expired = pick_job(&tree.to_shape(), &by_age, &at(200_000_000)).unwrap();
-    assert_eq!(expired.action, Action::Drop);
-    assert_eq!(expired.upper, [(2, vec![third])]);
+    assert_eq!(expired.action, Action::Compact, "a tombstone must take the place of its entry");
+    assert_eq!(expired.upper, [(2, vec![second])]);
     let by_size = CompactionPolicy::fifo(None, Some(3 * ENTRY_BYTES));
     let first = pick_job(&tree.to_shape(), &by_size, &at(0)).unwrap();
     assert_eq!(first.upper, [(1, vec![TableId(1)])]);

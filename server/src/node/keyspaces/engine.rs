@@ -3,13 +3,21 @@
 use std::time::Duration;
 
 use coronet_lsm::stats::LEVELS;
-use coronet_lsm::{Codec, CompactionPolicy};
+use coronet_lsm::{Codec, CompactionPolicy, FifoPolicy};
 use coronet_net::text::{
     format_millis_setting, format_size_setting, parse_duration, parse_lifetime, parse_size,
 };
 
+use super::fifo::Dating;
+
 /// Option: compaction policy in the syntax of `coronet_lsm`.
-const COMPACTION: &str = "compaction";
+pub(super) const COMPACTION: &str = "compaction";
+/// Option that the node adds to a FIFO policy from cluster version 4 on: since when the keyspace gives
+/// its values an expiry, in milliseconds since the Unix epoch. Without it, the policy is *inherited*:
+/// no value lasts, and the size limit holds for each core.
+pub(super) const FIFO_SINCE: &str = "fifo_since";
+/// A size limit drops whole memtables, so one has at most 1/20 of it.
+const MEMTABLES_PER_LIMIT: u64 = 20;
 /// Option: one codec, or one per level from level 0, separated by `/`; the last one applies to all
 /// further levels.
 const COMPRESSION: &str = "compression";
@@ -41,6 +49,7 @@ const PARTITION_BYTES: u32 = 2;
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct EngineSettings {
     pub policy: Option<CompactionPolicy>,
+    pub fifo_since: Option<u64>,
     /// One codec per level; applies to SSTables written from now on.
     pub compression: Option<[Codec; LEVELS]>,
     /// Bytes of the stored object; 0 turns blobs off.
@@ -50,8 +59,10 @@ pub struct EngineSettings {
     pub memtable_bytes: Option<usize>,
     /// Size of the change feed on this node; `None` if the keyspace has none.
     pub feed_bytes: Option<u64>,
-    /// Lifetime of a key after its newest write.
+    /// Lifetime of a key after its newest write: the shorter one of the option and the policy.
     pub ttl: Option<Duration>,
+    /// Set under FIFO with a time to live.
+    pub dating: Option<Dating>,
     /// Prefix length in the filters, in bytes of the user key; 0 turns prefix filters off.
     pub filter_prefix: Option<u32>,
     pub is_linearizable: bool,
@@ -61,6 +72,24 @@ impl EngineSettings {
     /// The prefix length in bytes of the engine key.
     pub fn filter_prefix_bytes(&self) -> Option<u32> {
         self.filter_prefix.map(|bytes| if bytes > 0 { PARTITION_BYTES + bytes } else { 0 })
+    }
+
+    /// Whether each replica drops its oldest data on its own.
+    pub fn has_size_limit(&self) -> bool {
+        self.policy.as_ref().is_some_and(|policy| policy.max_bytes().is_some())
+    }
+
+    /// The policy of one among so many cores.
+    pub fn to_core_policy(&self, cores: u16) -> Option<CompactionPolicy> {
+        let sharers = if self.fifo_since.is_some() { cores.into() } else { 1 };
+        self.policy.clone().map(|policy| policy.map_max_bytes(|max| max / sharers))
+    }
+
+    pub fn choose_memtable_bytes(&self, cores: u16) -> Option<usize> {
+        let limit = self.to_core_policy(cores).and_then(|policy| policy.max_bytes());
+        let by_limit =
+            limit.map(|max| ((max / MEMTABLES_PER_LIMIT) as usize).max(MIN_MEMTABLE_BYTES));
+        self.memtable_bytes.into_iter().chain(by_limit).min()
     }
 
     /// The error names the invalid option and the valid values.
@@ -73,6 +102,7 @@ impl EngineSettings {
                     policy.validate()?;
                     settings.policy = Some(policy);
                 }
+                FIFO_SINCE => settings.fifo_since = value.parse().ok(),
                 COMPRESSION => settings.compression = Some(parse_codecs(value)?),
                 BLOB_THRESHOLD => settings.blob_threshold = Some(parse_blob_threshold(value)?),
                 FILTER_BITS => settings.filter_bits = Some(parse_filter_bits(value)?),
@@ -92,6 +122,14 @@ impl EngineSettings {
                     ));
                 }
             }
+        }
+        if let Some(CompactionPolicy::Fifo(FifoPolicy { ttl: Some(ttl), window, .. })) =
+            settings.policy
+        {
+            settings.ttl = Some(settings.ttl.map_or(ttl, |own| own.min(ttl)));
+            let max_age = ttl.saturating_add(window.unwrap_or_default());
+            settings.dating =
+                Some(Dating { since: settings.fifo_since.unwrap_or(u64::MAX), max_age });
         }
         Ok(settings)
     }
@@ -186,6 +224,11 @@ pub(super) fn to_stored_value(name: &str, value: &str) -> Option<String> {
     }
 }
 
+/// A policy as a user has typed it, in the syntax of the engine.
+pub fn normalize_policy(text: &str) -> String {
+    to_stored_value(COMPACTION, text).unwrap_or_else(|| text.to_owned())
+}
+
 /// A bare number counts seconds, as in `put --ttl`.
 fn to_stored_time(text: &str) -> Option<String> {
     parse_lifetime(text).and_then(to_millis).map(format_millis_setting)
@@ -248,6 +291,16 @@ mod tests {
         }
         for typed in ["500us", "0", "5M", "1.5", "-1s"] {
             assert!(store(TTL, typed).is_err(), "{typed}");
+        }
+    }
+
+    #[test]
+    fn size_limit_is_shared_by_the_cores_unless_an_earlier_release_has_stored_it() {
+        let stored = parse_option(COMPACTION, "fifo(max=80MiB)").unwrap();
+        let new = EngineSettings { fifo_since: Some(0), ..stored.clone() };
+        for (settings, mebibytes) in [(stored, 80), (new, 20)] {
+            assert_eq!(settings.to_core_policy(4).unwrap().max_bytes(), Some(mebibytes << 20));
+            assert_eq!(settings.choose_memtable_bytes(4), Some((mebibytes as usize / 20) << 20));
         }
     }
 

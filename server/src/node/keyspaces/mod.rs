@@ -5,10 +5,13 @@
 //! durable and they all serve it. Definitions spread by gossip, and [`super::cluster`] owns them.
 
 mod engine;
+mod fifo;
 mod rollout;
 mod settings;
 
+pub use engine::normalize_policy;
 pub(super) use engine::{EngineSettings, LINEARIZABLE, YES};
+pub(super) use fifo::add_fifo_since;
 pub(super) use rollout::{Rollout, STORED_VERSION, SaveTracker, reply_keyspaces};
 pub(super) use settings::{
     alter_definition, create_definition, default_keyspace, has_same_settings, is_linearizable,

@@ -1,6 +1,5 @@
 //! Keyspace definitions from and to the settings that clients send and read.
 
-use coronet_lsm::CompactionPolicy;
 use coronet_net::Quorum;
 use coronet_net::codec::KeyspaceInfo;
 use coronet_ring::causality::resolve::Conflicts;
@@ -113,9 +112,9 @@ fn check_order(keyspace: &KeyspaceDefinition, settings: &EngineSettings) -> Resu
              {name} to quorum"
         ));
     }
-    if let Some(CompactionPolicy::Fifo(_)) = settings.policy {
-        let text = "a linearizable keyspace cannot have FIFO compaction, by which each replica \
-                    drops values on its own: choose another policy, with a ttl";
+    if settings.has_size_limit() {
+        let text = "a linearizable keyspace cannot have FIFO compaction with max, by which each \
+                    replica drops values on its own: use fifo(ttl=...)";
         return Err(text.to_owned());
     }
     Ok(())
@@ -261,7 +260,7 @@ mod tests {
         let locks = create_keyspace("locks", &[("linearizable", "true")]).unwrap();
         assert_eq!(locks.options, [("linearizable".to_owned(), "yes".to_owned())]);
         for setting in
-            [("w", "available"), ("compaction", "fifo(ttl=1h)"), ("linearizable", "perhaps")]
+            [("w", "available"), ("compaction", "fifo(max=1GiB)"), ("linearizable", "perhaps")]
         {
             assert!(alter_keyspace(&locks, &[setting]).unwrap_err().contains("linearizable"));
         }

@@ -86,7 +86,7 @@ impl<'a> FillTarget<'a> {
         Ok(FillTarget { addr, partner_id, partner, partner_view })
     }
 
-    /// False if the partner has dropped the keyspace, or it uses FIFO compaction.
+    /// False if the partner has dropped the keyspace, or it uses fifo(max).
     pub fn is_replicated(&self, keyspace: &str) -> bool {
         self.partner_view.state.keyspaces.contains_key(&KeyspaceId::of(keyspace))
     }

@@ -79,7 +79,7 @@ fn new_cluster_has_its_version_once_it_is_ready() {
         wait_until("the node is ready", || fetch_status(&addr).readiness == "ok");
         let counters: serde_json::Value =
             serde_json::from_slice(&expect_success(&addr, &["stats", "--json"])).expect("JSON");
-        assert_eq!(counters["cluster.version"], 3);
+        assert_eq!(counters["cluster.version"], 4);
     }
 }
 

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coronet_lsm::CompactionPolicy;
 use coronet_lsm::env::Nanos;
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::gossip::ROUND_MICROS;
@@ -376,9 +375,8 @@ fn has_all_links(
         || (coordination.lanes().is_connected(node) && secondaries.is_connected(node))
 }
 
-/// Whether replicas of the keyspace are meant to be equal: with FIFO compaction each drops old data
+/// Whether replicas of the keyspace are meant to be equal: under a size limit each drops old data
 /// on its own.
 pub fn is_comparable(keyspace: &KeyspaceDefinition) -> bool {
-    let settings = EngineSettings::parse(&keyspace.options).unwrap_or_default();
-    !matches!(settings.policy, Some(CompactionPolicy::Fifo(_)))
+    !EngineSettings::parse(&keyspace.options).unwrap_or_default().has_size_limit()
 }

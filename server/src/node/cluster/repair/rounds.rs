@@ -225,7 +225,7 @@ impl Rounds {
         if scope.keyspaces.is_empty() {
             let text = format!(
                 "there is no keyspace {:?} whose replicas can be compared: create it, or retry if \
-                 it is new; with FIFO compaction each replica drops old data on its own",
+                 it is new; under fifo(max) each replica drops old data on its own",
                 command.keyspace
             );
             return Err((ErrorCode::UnknownKeyspace, text));

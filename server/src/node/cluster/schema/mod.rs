@@ -21,6 +21,7 @@ use coronet_net::codec::KeyspaceAction;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition, REUSE_NAME};
 use coronet_ring::rpc::Reply;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionMap, Topology};
 
 use crate::node::NodeEnv;
@@ -29,7 +30,7 @@ use crate::node::cluster::coordination::Coordination;
 use crate::node::cluster::membership::{Members, Membership};
 use crate::node::cluster::peers::PeerLinks;
 use crate::node::keyspaces::{
-    LINEARIZABLE, Rollout, alter_definition, create_definition, default_keyspace,
+    LINEARIZABLE, Rollout, add_fifo_since, alter_definition, create_definition, default_keyspace,
     has_same_settings, is_switch_requested, reply_keyspaces, resolve_definition, to_keyspace_info,
 };
 use crate::node::message::{DefinitionResult, KeyspaceCommand, ReplyAddress};
@@ -279,7 +280,6 @@ impl<E: NodeEnv> Schema<E> {
     ) -> Result<Decision, (ErrorCode, String)> {
         let (mut request, can_reuse) = split_off_reuse(request);
         self.amend_request(&mut request);
-        let request = &request;
         let invalid = |text: String| (ErrorCode::InvalidArgument, text);
         let Some(table) = membership.members().placement_table() else {
             let text = "the cluster is not bootstrapped yet: not all initial nodes have joined; \
@@ -295,6 +295,19 @@ impl<E: NodeEnv> Schema<E> {
         let known = membership.members().gossip().definitions().get(&id);
         let known = known.filter(|keyspace| keyspace.name == request.name).cloned();
         let present = known.or((request.name == DEFAULT_NAME).then(|| self.default_keyspace()));
+        let version = membership.members().topology().map(Topology::cluster_version);
+        let version = version.unwrap_or(ClusterVersion::FIRST);
+        let now =
+            (version >= ClusterVersion::FIFO_SINCE).then(|| membership.clock().now_micros() / 1000);
+        // A new cluster raises its version by itself.
+        if add_fifo_since(&mut request, present.as_ref(), now)
+            && now.is_none()
+            && version < membership.upgrade().pledge()
+        {
+            let text = "the cluster is raising its version, which a FIFO policy waits for: retry";
+            return Err((ErrorCode::Busy, text.to_owned()));
+        }
+        let request = &request;
         let definition = match (request.action, present) {
             (KeyspaceAction::Drop, _) if request.name == DEFAULT_NAME => {
                 return Err(invalid(

@@ -3,14 +3,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use coronet_lsm::Millis;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::PartitionId;
 use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::causality::resolve::summarize;
 use coronet_ring::coordinate::lookahead::ChunkRoom;
 use coronet_ring::rpc::listing::{Chunk, ChunkLimit, KeySummary, PartitionKeys};
 use coronet_ring::rpc::{CallKind, ReplicaError, Reply};
+use coronet_ring::{Expiry, PartitionId};
 
 use super::fence::fence_request;
 use super::header::CallHeader;
@@ -121,11 +122,16 @@ impl<E: NodeEnv> KeyListing<E> {
         let scan = self.keyspace.tree.scan(build_listing_options(range)).await;
         let mut scan = scan.map_err(|error| to_replica_error(&error))?;
         let mut entries = Vec::new();
+        let now = Millis(self.store.engine().wall_micros() / 1000);
         while let Some((engine_key, stored)) = scan.entry() {
             if !self.room.can_add_key() {
                 return Ok(PartitionKeys { entries, is_complete: false });
             }
-            let object = ObjectRef::decode(stored).map_err(|_| ReplicaError::Corrupt)?;
+            let mut object = ObjectRef::decode(stored).map_err(|_| ReplicaError::Corrupt)?;
+            // Under FIFO, the entry of an object without an expiry has one.
+            if object.expiry() == Expiry::NEVER && scan.has_expired(now) {
+                object = ObjectRef::default();
+            }
             let object =
                 summarize(&object, scan.omitted_bytes()).map_err(|_| ReplicaError::Corrupt)?;
             let entry = KeySummary { key: to_user_key(engine_key).to_vec(), object };

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_lsm::{Scan, ScanRange};
+use coronet_lsm::{Millis, Scan, ScanRange};
 use coronet_net::codec::{Cursor, ListBody, ListEntry, ListPageWriter};
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, RequestHeader, Status};
 use coronet_ring::coordinate::list::ListRequest;
@@ -235,6 +235,9 @@ impl<E: NodeEnv> Lists<E> {
                 self.context.env().coop().await;
             }
             let omitted_bytes = scan.omitted_bytes() as u64;
+            let now = self.context.env().now();
+            let wall_millis = self.engine.wall_micros_at(now) / 1000;
+            let has_ended = scan.has_expired(Millis(wall_millis));
             let Some((engine_key, stored)) = scan.next().await? else {
                 let next = find_next_partition(scan, listing.last_partition.0);
                 if listing.prefix.is_empty() || next >= listing.partitions.end {
@@ -255,9 +258,9 @@ impl<E: NodeEnv> Lists<E> {
             let partition = u16::from_be_bytes(*partition);
             let object = ObjectRef::decode(&stored)
                 .map_err(|error| RequestError::from_damaged_object(&error))?;
-            let now = self.context.env().now();
-            let wall_millis = self.engine.wall_micros_at(now) / 1000;
-            if let Some(entry) = to_list_entry(key, &object, listing.conflicts, wall_millis) {
+            if !has_ended
+                && let Some(entry) = to_list_entry(key, &object, listing.conflicts, wall_millis)
+            {
                 page.push(ListEntry { bytes: entry.bytes + omitted_bytes, ..entry });
             }
             listing.last_partition = PartitionId(partition);

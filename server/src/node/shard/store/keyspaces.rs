@@ -58,7 +58,8 @@ impl<E: NodeEnv> OpenKeyspace<E> {
     /// Whether the engine may have dropped an object because of its age or the size of the
     /// keyspace. `expiry` is the expiry of a sibling of the object, if known.
     pub(super) fn can_have_dropped(&self, expiry: Option<Expiry>, now: Millis) -> bool {
-        matches!(self.tree.policy(), CompactionPolicy::Fifo(_)) && !seeded(Bug::DropTakenForLoss)
+        let is_undated = self.settings.dating.is_some() && expiry == Some(Expiry::NEVER);
+        (is_undated || self.tree.policy().max_bytes().is_some()) && !seeded(Bug::DropTakenForLoss)
             || expiry.map_or(self.settings.ttl.is_some(), |expiry| expiry.has_passed(now.0))
     }
 
@@ -223,7 +224,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             !definition.dropped && open.generation == definition.generation()
         };
         let Some(open) = self.get(definition.id()).filter(is_same) else { return };
-        let Ok(EngineSettings { ttl, feed_bytes, is_linearizable, .. }) =
+        let Ok(EngineSettings { ttl, dating, feed_bytes, is_linearizable, .. }) =
             EngineSettings::parse(&definition.options)
         else {
             return; // `apply_definition` reports the error
@@ -238,7 +239,13 @@ impl<E: NodeEnv> Keyspaces<E> {
             n: definition.n,
             quorums: Some(read_quorums(definition)),
             conflicts: definition.conflicts,
-            settings: EngineSettings { ttl, feed_bytes, is_linearizable, ..open.settings.clone() },
+            settings: EngineSettings {
+                ttl,
+                dating,
+                feed_bytes,
+                is_linearizable,
+                ..open.settings.clone()
+            },
             feed: open.feed.clone(),
             client_data: Rc::clone(&open.client_data),
             ..*open
@@ -368,8 +375,9 @@ impl<E: NodeEnv> Keyspaces<E> {
     ) -> coronet_lsm::Result<Keyspace<E>> {
         let id = to_engine_id(id);
         let present = self.engine.keyspaces().await.into_iter().find(|(known, _)| *known == id);
+        let cores = self.context.config().cores;
         let with_settings = |options: KeyspaceOptions| KeyspaceOptions {
-            max_memtable_bytes: settings.memtable_bytes,
+            max_memtable_bytes: settings.choose_memtable_bytes(cores),
             filter_bits_per_key: settings.filter_bits,
             compression: settings.compression,
             blob_threshold: settings.blob_threshold,
@@ -390,18 +398,18 @@ impl<E: NodeEnv> Keyspaces<E> {
         }
         let tree = self.engine.keyspace(id)?;
         propose_policy(&self.context, &tree);
-        if let Some(policy) = &settings.policy
-            && tree.policy() != *policy
-        {
-            let is_fifo = |policy: &CompactionPolicy| matches!(policy, CompactionPolicy::Fifo(_));
-            if is_fifo(&tree.policy()) && !is_fifo(policy) {
+        let old = tree.policy();
+        if let Some(policy) = settings.to_core_policy(cores).filter(|policy| *policy != old) {
+            // The sums still cover what the old policy has dropped without an expiry.
+            let ends_limit = old.max_bytes().is_some() && policy.max_bytes().is_none();
+            if ends_limit || (old.is_fifo() && !policy.is_fifo()) {
                 for partition in self.context.own_partitions().map(PartitionId) {
                     scramble_sums(self.context.env(), &tree, partition)?;
                     self.context.env().coop().await;
                 }
                 self.engine.sync_wal().await?;
             }
-            tree.set_policy(policy.clone()).await?;
+            tree.set_policy(policy).await?;
         }
         prepare_tree(&tree).await?;
         Ok(tree)

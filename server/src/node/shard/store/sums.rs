@@ -17,7 +17,7 @@ pub(super) use log::REPAIR_LOG;
 pub(in crate::node::shard) use tallies::TallyRef;
 pub(super) use upkeep::Upkeep;
 
-use coronet_lsm::{Commit, CompactionPolicy, Keyspace, Millis, SummedPut, SyncMode, WriteBatch};
+use coronet_lsm::{Commit, Keyspace, Millis, SummedPut, SyncMode, WriteBatch};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::tally::SumChange;
 use coronet_ring::leaves::{Contribution, LEAVES, LeafSums, TRANSIENT_GROUPS, leaf_of};
@@ -116,12 +116,6 @@ fn stage_delta(batch: &mut WriteBatch, partition: PartitionId, leaf: u8, delta: 
     }
 }
 
-#[inline]
-fn find_expiry(object: &ObjectRef<'_>) -> Option<Millis> {
-    let expiry = object.expiry();
-    (expiry != Expiry::NEVER).then_some(Millis(expiry.0))
-}
-
 /// Adds a random residue, of which the log has no entry.
 pub(super) fn scramble_sums<E: NodeEnv>(
     env: &E,
@@ -151,7 +145,17 @@ impl<E: NodeEnv> OpenKeyspace<E> {
 
     /// Whether a listing shows all objects that the sums cover.
     pub fn has_sound_sums(&self) -> bool {
-        !self.tree.has_damage() && !matches!(self.tree.policy(), CompactionPolicy::Fifo(_))
+        !self.tree.has_damage() && self.tree.policy().max_bytes().is_none()
+    }
+
+    /// When the engine ends the entry of an object.
+    #[inline]
+    fn find_expiry(&self, object: &ObjectRef<'_>) -> Option<Millis> {
+        let expiry = match (object.expiry(), self.settings.dating) {
+            (Expiry::NEVER, Some(dating)) => dating.date_object(object),
+            (expiry, _) => expiry,
+        };
+        (expiry != Expiry::NEVER).then_some(Millis(expiry.0))
     }
 
     fn sums_id(&self, partition: PartitionId) -> SumsId {
@@ -169,7 +173,7 @@ impl<E: NodeEnv> OpenKeyspace<E> {
     ) -> coronet_lsm::Result<Commit> {
         let ObjectWrite { key, bytes: value, .. } = write;
         let additions = &list_additions(to_partition(key), change.leaf, change.delta);
-        let put = SummedPut { key, value, expires_at: find_expiry(object), additions };
+        let put = SummedPut { key, value, expires_at: self.find_expiry(object), additions };
         self.tree.writable().put_summed(&put, sync_mode)
     }
 
@@ -186,7 +190,7 @@ impl<E: NodeEnv> OpenKeyspace<E> {
         let ObjectWrite { key, bytes, .. } = write;
         batch.in_keyspace(self.tree.id());
         stage_delta(batch, to_partition(key), change.leaf, change.delta);
-        let expiry = find_expiry(object);
+        let expiry = self.find_expiry(object).filter(|_| !bytes.is_empty());
         match expiry {
             Some(at) => batch.put_until(key, bytes, at),
             None if bytes.is_empty() => batch.delete(key),

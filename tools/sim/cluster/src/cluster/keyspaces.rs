@@ -20,7 +20,7 @@ pub(super) const KEYSPACE_NAME: &str = "special";
 pub enum SpecialKeyspace {
     LastWriteWins,
     TimeToLive(Duration),
-    /// Each replica drops its oldest SSTables by age.
+    /// A time to live, as a parameter of FIFO compaction.
     FifoByAge(Duration),
     /// Each replica drops its oldest SSTables by size.
     FifoBySize,
@@ -51,10 +51,10 @@ impl SpecialKeyspace {
         let rules = KeyRules { keyspace, ..KeyRules::new(style) };
         match self {
             SpecialKeyspace::LastWriteWins => rules,
-            SpecialKeyspace::TimeToLive(time) => KeyRules { time_to_live: Some(time), ..rules },
-            SpecialKeyspace::FifoByAge(_) | SpecialKeyspace::FifoBySize => {
-                KeyRules { is_fifo: true, ..rules }
+            SpecialKeyspace::TimeToLive(time) | SpecialKeyspace::FifoByAge(time) => {
+                KeyRules { time_to_live: Some(time), ..rules }
             }
+            SpecialKeyspace::FifoBySize => KeyRules { is_fifo: true, ..rules },
         }
     }
 

@@ -240,3 +240,34 @@ fn object_dropped_by_age_is_not_a_lost_write() {
         assert_eq!(count_renewals(&node), renewals, "{options:?}");
     }
 }
+
+#[test]
+fn copy_in_a_fifo_keyspace_ends_by_the_time_of_its_write_unless_a_client_has_made_it_last() {
+    const FIFO: (&str, &str) = ("compaction", "fifo(ttl=1h)");
+    let minutes = |count: u64| Duration::from_secs(60 * count);
+    for (source_options, options, is_lasting) in [
+        (&[FIFO][..], &[FIFO][..], false),
+        (&[], &[FIFO], false),
+        (&[], &[FIFO, ("fifo_since", "0")], true),
+    ] {
+        let (source, node) = (start_node(1), start_node(1));
+        let keyspace = define_keyspace(&source, source_options);
+        define_keyspace(&node, options);
+        let (object, _) = apply_write_in(&source, keyspace, b"k", b"value", b"");
+        node.advance_time(minutes(50));
+        let merge = Call::Merge { object, durability: Durability::Buffered, hint_for: None };
+        send_request_in(&node, keyspace, b"k", merge);
+        let has_value = || {
+            matches!(
+                &send_request_in(&node, keyspace, b"k", Call::Read { max_inline_bytes: u32::MAX })
+                    [..],
+                [Reply::Copy(Some(_))]
+            )
+        };
+        assert!(has_value());
+        node.advance_time(minutes(20));
+        assert_eq!(has_value(), is_lasting, "{source_options:?} to {options:?}");
+        node.advance_time(minutes(200));
+        assert_eq!(has_value(), is_lasting, "{source_options:?} to {options:?}");
+    }
+}

@@ -169,7 +169,7 @@ impl<E: NodeEnv> Ledger<E> {
         count(&self.context.counters().sums_corrected);
         self.context.env().log(&format!(
             "corrected the sums by which {partition} of keyspace {} is compared with other \
-             replicas; expected after damage and after a change from FIFO compaction; \
+             replicas; expected after damage, and where FIFO compaction has dropped values; \
              otherwise check the disk",
             keyspace.name
         ));
