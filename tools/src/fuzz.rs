@@ -91,7 +91,8 @@ fn build_tls_config() -> Result<ServerConfig, Box<dyn Error>> {
 
 fn fuzz_resp_reply(mut bytes: &[u8]) {
     let mut driver = RespDriver::new("unused");
-    while let Ok(ParsedReply::Reply { consumed, .. }) = driver.parse(&mut (), bytes) {
+    while let Ok(ParsedReply::Reply { consumed, .. }) = driver.parse(&mut Default::default(), bytes)
+    {
         assert!(consumed > 0);
         bytes = &bytes[consumed..];
     }

@@ -7,8 +7,9 @@ use super::{DecodeError, expect_end};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum TraceAction {
-    /// Begins to record the keyspace of the request's header.
-    Start = 1,
+    /// Begins to record the keyspace of the request's header. Earlier releases, whose records are
+    /// shorter, have the number 1.
+    Start = 4,
     /// Takes the oldest records.
     Read = 2,
     /// Takes the oldest records and ends the recording; the remaining records count as dropped.
@@ -27,7 +28,7 @@ impl TraceRequest {
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(body);
         let action = match reader.u8().ok_or(DecodeError::Truncated("action"))? {
-            1 => TraceAction::Start,
+            4 => TraceAction::Start,
             2 => TraceAction::Read,
             3 => TraceAction::Stop,
             _ => return Err(DecodeError::OutOfBounds("action")),
@@ -43,31 +44,77 @@ impl TraceRequest {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum TracedOp {
     /// A GET, or one key of a MULTI_GET.
+    #[default]
     Get = 1,
     Put = 2,
     Delete = 3,
     List = 4,
+    /// Changes only the lifetime.
+    Extend = 5,
+    Increment = 6,
+    /// Writes one field of a map, or one member of a set.
+    SetField = 7,
+    RemoveField = 8,
+    PutIfPresent = 9,
+    PutIfAbsent = 10,
+    /// Has the size and lifetime of the value that it has left.
+    Script = 11,
 }
 
-/// One request. The fields are encoded in this order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+impl TracedOp {
+    pub const ALL: [TracedOp; 11] = {
+        use TracedOp::*;
+        [
+            Get,
+            Put,
+            Delete,
+            List,
+            Extend,
+            Increment,
+            SetField,
+            RemoveField,
+            PutIfPresent,
+            PutIfAbsent,
+            Script,
+        ]
+    };
+
+    pub fn is_write(self) -> bool {
+        !matches!(self, TracedOp::Get | TracedOp::List)
+    }
+
+    /// Whether the size is that of a whole value.
+    pub fn has_value(self) -> bool {
+        use TracedOp::{Put, PutIfAbsent, PutIfPresent, Script};
+        matches!(self, Put | PutIfPresent | PutIfAbsent | Script)
+    }
+}
+
+/// One request, or one step or field of it. The fields are encoded in this order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TraceRecord {
     /// Time since the start of the recording.
     pub micros: u64,
     /// Seeded hash of the key. A LIST hashes its cursor, or its prefix if it has no cursor.
     pub key_id: u64,
     pub key_bytes: u32,
-    /// PUT: bytes of the value. LIST: most keys in the reply. Otherwise 0.
+    /// Bytes of the value, or of a field's name and value. LIST: most keys in the reply.
     pub size: u32,
     pub op: TracedOp,
+    /// Of a write; 0 for none.
+    pub lifetime_millis: u64,
+    /// Seeded hash of the field or member.
+    pub field_id: u32,
+    /// No client has sent this write: it would store what the key had before its request.
+    pub is_stored: bool,
 }
 
 impl TraceRecord {
-    pub const BYTES: usize = 25;
+    pub const BYTES: usize = 38;
 
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.micros.to_le_bytes());
@@ -75,6 +122,9 @@ impl TraceRecord {
         out.extend_from_slice(&self.key_bytes.to_le_bytes());
         out.extend_from_slice(&self.size.to_le_bytes());
         out.push(self.op as u8);
+        out.extend_from_slice(&self.lifetime_millis.to_le_bytes());
+        out.extend_from_slice(&self.field_id.to_le_bytes());
+        out.push(self.is_stored.into());
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -83,14 +133,22 @@ impl TraceRecord {
         let key_id = reader.u64().ok_or(truncated)?;
         let key_bytes = reader.u32().ok_or(truncated)?;
         let size = reader.u32().ok_or(truncated)?;
-        let op = match reader.u8().ok_or(truncated)? {
-            1 => TracedOp::Get,
-            2 => TracedOp::Put,
-            3 => TracedOp::Delete,
-            4 => TracedOp::List,
-            _ => return Err(DecodeError::OutOfBounds("traced operation")),
-        };
-        Ok(TraceRecord { micros, key_id, key_bytes, size, op })
+        let number = reader.u8().ok_or(truncated)?;
+        let op = TracedOp::ALL.into_iter().find(|op| *op as u8 == number);
+        let op = op.ok_or(DecodeError::OutOfBounds("traced operation"))?;
+        let lifetime_millis = reader.u64().ok_or(truncated)?;
+        let field_id = reader.u32().ok_or(truncated)?;
+        let is_stored = reader.u8().ok_or(truncated)? != 0;
+        Ok(TraceRecord {
+            micros,
+            key_id,
+            key_bytes,
+            size,
+            op,
+            lifetime_millis,
+            field_id,
+            is_stored,
+        })
     }
 }
 
@@ -131,19 +189,28 @@ mod tests {
         request.write(&mut body);
         assert_eq!(body, [2, 7, 1, 0, 0, 0, 0, 0, 0]);
         assert_eq!(TraceRequest::decode(&body), Ok(request));
-        for invalid in [&body[..8], &[4; 9], &[1; 10]] {
+        for invalid in [&body[..8], &[1; 9], &[4; 10]] {
             assert!(TraceRequest::decode(invalid).is_err(), "{invalid:?}");
         }
     }
 
     #[test]
     fn batch_has_exact_bytes_and_a_truncated_record_is_refused() {
-        let record = TraceRecord { micros: 5, key_id: 6, key_bytes: 7, size: 8, op: TracedOp::Put };
+        let record = TraceRecord {
+            micros: 5,
+            key_id: 6,
+            key_bytes: 7,
+            size: 8,
+            op: TracedOp::Put,
+            lifetime_millis: 9,
+            field_id: 3,
+            is_stored: true,
+        };
         let batch = TraceBatch { dropped: 4, records: vec![record] };
         let mut body = Vec::new();
         batch.write(&mut body);
         assert_eq!(body[..24], [4u64, 5, 6].map(u64::to_le_bytes).concat());
-        assert_eq!(body[24..], [7, 0, 0, 0, 8, 0, 0, 0, 2]);
+        assert_eq!(body[24..], [7, 0, 0, 0, 8, 0, 0, 0, 2, 9, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 1]);
         assert_eq!(TraceBatch::decode(&body), Ok(batch));
         assert!(TraceBatch::decode(&body[..7 + TraceRecord::BYTES]).is_err());
     }

@@ -15,6 +15,12 @@ pub struct NodeStatus {
     pub readiness: String,
     pub data_cores: u64,
     pub connections: u64,
+    /// Free space of the file system of the data directory.
+    pub free_bytes: Option<u64>,
+    /// CPU load over 5 s, of the busiest control core.
+    pub control_cpu_percent: u64,
+    /// The same as the mean of the data cores that have their own thread, if any do.
+    pub data_cpu_percent: Option<u64>,
     pub ring: RingStatus,
     pub members: Vec<MemberStatus>,
     pub requests: Vec<OpStatus>,

@@ -150,7 +150,7 @@ impl<'a> Meter<'a> {
 
     pub fn record_interval(&mut self, sample: &Sample, window: &Window) {
         let count = |op| sample.ops.get(&op).map_or(0, |figures| figures.count);
-        self.writes += count(Op::Put) + count(Op::Rmw);
+        self.writes += Op::WRITES.into_iter().map(count).sum::<u64>();
         self.deletions += count(Op::Delete);
         let counters = [&window.start, &window.growth];
         let preallocated = counters.map(|it| it.get("engine.wal_preallocated_bytes")).iter().sum();
@@ -204,7 +204,7 @@ impl<'a> Meter<'a> {
         let was_settled = self.is_settled();
         let had_preallocation = self.has_preallocation();
         let count = |op| report.figures(op).map_or(0, |figures| figures.count);
-        self.writes = count(Op::Put) + count(Op::Rmw);
+        self.writes = Op::WRITES.into_iter().map(count).sum();
         self.deletions = count(Op::Delete);
         self.take_reading(window);
         let readings = self.settling.readings();

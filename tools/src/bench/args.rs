@@ -14,7 +14,7 @@ use super::keys::Distribution;
 use super::memcached;
 use super::phase::{Part, Plan};
 use super::worker::{Job, Protocol};
-use super::workload::{Mix, Workload};
+use super::workload::{Mix, ValueKind, Workload, parse_lifetime_millis};
 use crate::common::args::{
     DurabilityArg, parse_latency_micros, parse_location, parse_period, parse_quorum, parse_seconds,
     parse_size,
@@ -110,17 +110,22 @@ pub struct RunArgs {
     /// Start this many generator processes; they share connections, rate and requests.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub processes: u32,
-    /// Run a YCSB workload, a to f, or a file in TOML or YCSB's format. The next six options
-    /// override it.
+    /// Run sessions, rate-limits, carts, events, a YCSB workload (a to f), or a file in TOML or
+    /// YCSB's format. The next eight options override it.
     #[arg(long, value_name = "NAME|FILE", value_parser = parse_location)]
     pub workload: Option<String>,
     /// Use this many keys [default: 100000].
     #[arg(long)]
     pub keys: Option<u64>,
-    /// Set the value size, as in 100 or 4KiB. Values are incompressible and identify their key
-    /// [default: 1024].
+    /// Set the value size, as in 100 or 4KiB. Values identify their key [default: 1024].
     #[arg(long, value_parser = parse_size::<u32>)]
     pub value_size: Option<u32>,
+    /// Make this percentage of each value compressible [default: 0].
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(..=100))]
+    pub compressible: Option<u8>,
+    /// Let each value expire this long after its write, as in 90s or 7d.
+    #[arg(long, value_name = "TIME", value_parser = parse_lifetime_millis)]
+    pub lifetime: Option<u64>,
     /// Set the key size in bytes [default: 24].
     #[arg(long)]
     pub key_size: Option<u32>,
@@ -296,10 +301,19 @@ impl RunArgs {
             return Err(text.into());
         }
         if self.if_present
-            && (mix.insert + mix.delete > 0 || mix.update + mix.read_modify_write == 0)
+            && (mix.insert + mix.delete + mix.extend + mix.conditional > 0
+                || mix.update + mix.read_modify_write == 0)
         {
             let text = "--if-present needs writes of stored keys: use a workload with updates, and \
                         without inserts and deletes";
+            return Err(text.into());
+        }
+        let is_plain = workload.lifetime.is_none()
+            && mix.value_kind() == ValueKind::Bytes
+            && mix.conditional == 0;
+        if !is_plain && !matches!(protocol, Protocol::Coronet(_) | Protocol::Resp) {
+            let text = "lifetimes, increments, fields and conditional writes of a workload need Coronet, \
+                        or --resp without --wait: use another workload for this server";
             return Err(text.into());
         }
         let login = Login::current();
@@ -328,6 +342,7 @@ impl RunArgs {
         let none = Mix::default();
         let mix = match self.read_percent.or(self.workload.is_none().then_some(base.mix.read)) {
             _ if self.raw.is_some() => Mix { read: 100, ..none },
+            None if base.mix.value_kind() != ValueKind::Bytes => base.mix,
             _ if self.load_only => Mix { insert: 100, ..none },
             Some(read) if distribution == Distribution::Latest => {
                 Mix { read, insert: 100 - read, ..none }
@@ -339,6 +354,13 @@ impl RunArgs {
             keys: self.keys.unwrap_or(base.keys),
             key_size: self.key_size.unwrap_or(base.key_size),
             value_size: self.value_size.unwrap_or(base.value_size),
+            value_sizes: if self.value_size.is_some() {
+                Default::default()
+            } else {
+                base.value_sizes
+            },
+            compressible: self.compressible.or(base.compressible),
+            lifetime: self.lifetime.or(base.lifetime),
             zipf: self.zipf.unwrap_or(base.zipf),
             distribution,
             mix,
@@ -471,6 +493,8 @@ mod tests {
             "--cassandra a:1 --workload e",
             "--cassandra a:1 --depth 32769",
             "--etcd a:1 --wait 1",
+            "--etcd a:1 --lifetime 1m",
+            "--resp a:1 --wait 1 --workload carts",
             "--etcd a:1 --memcached b:1",
             "--etcd a:1 --w 2",
             "--etcd a:1 --deadline 1s",

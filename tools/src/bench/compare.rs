@@ -16,11 +16,18 @@ const MIN_CHANGE_PERCENT: f64 = 3.0;
 const MIN_SLICE_CHANGE_PERCENT: f64 = 10.0;
 /// An interval that shows no change but reaches beyond this factor is inconclusive.
 const MAX_HIDDEN_FACTOR: f64 = 1.25;
+/// The percentages of reads without a value may differ by so much.
+const MAX_MISS_POINTS: f64 = 10.0;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
     #[error("the runs had different loads: repeat them with the same options\n  {0}\n  {1}")]
     DifferentLoads(String, String),
+    #[error(
+        "{0:.0} % of the reads of A and {1:.0} % of B found no value, so they did different work: \
+         store the keys of both with --load"
+    )]
+    DifferentMisses(f64, f64),
     #[error("only one side has runs with {0}: measure the same pairs of R and W on both")]
     Unmatched(String),
     #[error(
@@ -167,6 +174,7 @@ pub fn compare_runs(
         }
         comparison.compare_metrics(quorums, &a, &b, threshold)?;
         comparison.compare_failures(&a, &b);
+        check_misses(&a, &b)?;
     }
     a.iter()
         .chain(b)
@@ -179,6 +187,16 @@ pub fn compare_runs(
 fn compute_failure_percent(run: &Report) -> f64 {
     let idle = run.series.iter().filter(|sample| sample.throughput == 0.0).count();
     run.failed_share().max(idle as f64 / run.series.len().max(1) as f64) * 100.0
+}
+
+/// A read that finds nothing costs less than one that returns a value.
+fn check_misses(a: &[&Report], b: &[&Report]) -> Result<(), CompareError> {
+    let [a, b] = [a, b].map(|runs| {
+        let reads = runs.iter().flat_map(|run| run.get.iter().chain(&run.rmw));
+        let (missing, count) = reads.fold((0, 0), |sum, it| (sum.0 + it.missing, sum.1 + it.count));
+        100.0 * missing as f64 / count.max(1) as f64
+    });
+    if (a - b).abs() > MAX_MISS_POINTS { Err(CompareError::DifferentMisses(a, b)) } else { Ok(()) }
 }
 
 fn can_slice(run: &Report) -> bool {
@@ -302,6 +320,18 @@ mod tests {
             judge_runs(&build_runs(&[100.0; 3]), &build_runs(&[102.0; 3])),
             Verdict::NoDifference
         );
+    }
+
+    #[test]
+    fn side_whose_reads_find_nothing_gets_no_verdict() {
+        let mut sides = [build_runs(&[100.0; 3]), build_runs(&[200.0; 3])];
+        for (runs, missing) in sides.iter_mut().zip([0, 900]) {
+            let reads =
+                || crate::bench::record::OpFigures { count: 1000, missing, ..Default::default() };
+            runs.iter_mut().for_each(|run| run.get = Some(reads()));
+        }
+        let error = compare_runs(&sides[0], &sides[1], None).unwrap_err().to_string();
+        assert!(error.contains("90 % of B found no value"), "{error}");
     }
 
     #[test]

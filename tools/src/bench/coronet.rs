@@ -17,7 +17,8 @@ use coronet_net::{
     RequestHeader, Status,
 };
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
-use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId, PartitionMap, PlacementTable};
+use coronet_ring::data_types::Mutation;
+use coronet_ring::{CoreId, Expiry, KeyspaceId, NodeId, PartitionId, PartitionMap, PlacementTable};
 use serde::{Deserialize, Serialize};
 
 use super::driver::{
@@ -155,6 +156,17 @@ impl CoronetDriver {
         self.writes += 1;
         self.token[8..].copy_from_slice(&self.writes.to_le_bytes());
         &self.token
+    }
+
+    fn encode_if_present(&mut self, out: &mut Vec<u8>, id: u64, key: &[u8], action: Action<'_>) {
+        let value = &ConditionalWrite::new(Condition::Present, action).encode();
+        let flags = self.put_header.flags | RequestFlags::LINEARIZABLE;
+        let header = RequestHeader { flags, request_id: id, ..self.put_header };
+        Request::Put(PutBody { key, context: &[], value }).encode(
+            &header,
+            Some(self.draw_token()),
+            out,
+        );
     }
 
     fn encode_scan(&mut self, out: &mut Vec<u8>, key: &[u8], prefix: &[u8], page_limit: u32) {
@@ -322,12 +334,19 @@ impl Driver for CoronetDriver {
         self.is_conditional = is_conditional;
     }
 
+    fn set_lifetime(&mut self, millis: u64) {
+        self.put_header.flags.set(RequestFlags::LIFETIME, true);
+        self.put_header.expiry = Some(Expiry(millis));
+    }
+
     #[inline]
     fn encode(&mut self, out: &mut Output, id: u64, key: &[u8], request: WireRequest<'_>) {
         let out = &mut out.bytes;
         self.get_header.request_id = id;
+        let mut header = RequestHeader { request_id: id, ..self.put_header };
+        let mutation;
         let write = match request {
-            WireRequest::Get => {
+            WireRequest::Get | WireRequest::GetMap => {
                 Request::Get { key }.encode(&self.get_header, None, out);
                 return;
             }
@@ -335,17 +354,28 @@ impl Driver for CoronetDriver {
                 return self.encode_scan(out, key, prefix, limit);
             }
             WireRequest::Put { value, .. } if self.is_conditional => {
-                let value = &ConditionalWrite::new(Condition::Present, Action::Put(value)).encode();
-                let flags = self.put_header.flags | RequestFlags::LINEARIZABLE;
-                let header = RequestHeader { flags, request_id: id, ..self.put_header };
-                let put = Request::Put(PutBody { key, context: &[], value });
-                put.encode(&header, Some(self.draw_token()), out);
-                return;
+                return self.encode_if_present(out, id, key, Action::Put(value));
             }
             WireRequest::Put { value, context } => Request::Put(PutBody { key, context, value }),
-            WireRequest::Delete => Request::Delete(DeleteBody { key, context: &[] }),
+            WireRequest::PutIfPresent { value } => {
+                return self.encode_if_present(out, id, key, Action::Put(value));
+            }
+            WireRequest::Extend => return self.encode_if_present(out, id, key, Action::Touch),
+            WireRequest::Increment => {
+                mutation = Mutation::increment(1).encode();
+                Request::Mutate(PutBody { key, context: &[], value: &mutation })
+            }
+            WireRequest::SetFields { first, count, value } => {
+                let fields = (first..first + count).map(|field| (field.to_string(), value));
+                mutation = Mutation::assign_fields(fields).encode();
+                Request::Mutate(PutBody { key, context: &[], value: &mutation })
+            }
+            WireRequest::Delete => {
+                header.flags.set(RequestFlags::LIFETIME, false);
+                header.expiry = None;
+                Request::Delete(DeleteBody { key, context: &[] })
+            }
         };
-        let header = RequestHeader { request_id: id, ..self.put_header };
         write.encode(&header, Some(self.draw_token()), out);
     }
 
@@ -378,6 +408,13 @@ impl Driver for CoronetDriver {
             }
         };
         Ok(ParsedReply::Reply { consumed, id: Some(frame.header.request_id), outcome })
+    }
+
+    fn is_key_absent(reply: &[u8]) -> bool {
+        let Ok(ParseOutcome::Frame { frame, .. }) = parse_frame(reply, u32::MAX) else {
+            return false;
+        };
+        ConditionalReply::decode(frame.body).is_ok_and(|reply| reply.written.is_none())
     }
 
     fn causal_context(reply: &[u8]) -> &[u8] {

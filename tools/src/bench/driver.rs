@@ -15,7 +15,7 @@ pub const KEY_ABSENT: &str = "key-absent";
 
 /// The kinds of requests whose latencies are recorded separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub enum Op {
     Get,
     Put,
@@ -23,15 +23,36 @@ pub enum Op {
     /// Read-modify-write: a read and a write on the wire, one request in the report.
     Rmw,
     Delete,
+    Extend,
+    Increment,
+    SetField,
+    Conditional,
 }
 
 impl Op {
-    pub const ALL: [Op; 5] = [Op::Get, Op::Put, Op::Scan, Op::Rmw, Op::Delete];
+    pub const ALL: [Op; 9] = {
+        use Op::*;
+        [Get, Put, Scan, Rmw, Delete, Extend, Increment, SetField, Conditional]
+    };
+    /// Those that store a value.
+    pub const WRITES: [Op; 6] =
+        [Op::Put, Op::Rmw, Op::Extend, Op::Increment, Op::SetField, Op::Conditional];
 }
 
 impl std::fmt::Display for Op {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.pad(["get", "put", "scan", "rmw", "delete"][*self as usize])
+        let names = [
+            "get",
+            "put",
+            "scan",
+            "rmw",
+            "delete",
+            "extend",
+            "increment",
+            "set_field",
+            "conditional",
+        ];
+        f.pad(names[*self as usize])
     }
 }
 
@@ -67,6 +88,18 @@ pub enum WireRequest<'a> {
     Scan {
         prefix: &'a [u8],
         limit: u32,
+    },
+    GetMap,
+    Extend,
+    Increment,
+    /// Gives `count` fields from number `first` on the same value.
+    SetFields {
+        first: u32,
+        count: u32,
+        value: &'a [u8],
+    },
+    PutIfPresent {
+        value: &'a [u8],
     },
 }
 
@@ -175,6 +208,10 @@ pub trait Driver: Clone + Send + 'static {
     /// `RunArgs::check_support` refuses `--if-present` for the drivers that keep this default.
     fn set_conditional(&mut self, _is_conditional: bool) {}
 
+    /// Gives all later writes this lifetime. Only Coronet and RESP have lifetimes, data types and
+    /// [`WireRequest::PutIfPresent`].
+    fn set_lifetime(&mut self, _millis: u64) {}
+
     fn encode(
         &mut self,
         out: &mut Output<Self::State>,
@@ -195,6 +232,11 @@ pub trait Driver: Clone + Send + 'static {
         state: &'a mut Self::State,
         input: &'a [u8],
     ) -> Result<ParsedReply<'a>, BenchError>;
+
+    /// Whether the reply to an extension or a conditional write says that its key has no value.
+    fn is_key_absent(_reply: &[u8]) -> bool {
+        false
+    }
 
     /// The causal context in the reply to a read.
     fn causal_context(_reply: &[u8]) -> &[u8] {

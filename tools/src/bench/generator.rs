@@ -14,7 +14,7 @@ use super::phase::{Part, Phase, PhaseResult, Plan};
 use super::pool::Pool;
 use super::record::Interval;
 use super::source::KeySource;
-use super::workload::Workload;
+use super::workload::{ValueKind, Workload};
 
 /// Timeouts and replaced connections are noticed at most 20 ms late.
 const UPKEEP_INTERVAL_NANOS: u64 = 20_000_000;
@@ -84,9 +84,10 @@ pub struct Generator<D: Driver> {
 }
 
 impl<D: Driver> Generator<D> {
-    pub fn open(driver: D, setup: Setup) -> Result<Generator<D>, BenchError> {
+    pub fn open(mut driver: D, setup: Setup) -> Result<Generator<D>, BenchError> {
         let mut pool = Pool::open(&driver, &setup)?;
         let workload = &setup.workload;
+        workload.lifetime.into_iter().for_each(|millis| driver.set_lifetime(millis));
         let mut cores = driver.cores() as u64;
         if (pool.connections.len() as u64) < cores || workload.keys < MIN_KEYS_PER_CORE * cores {
             cores = 1;
@@ -103,7 +104,7 @@ impl<D: Driver> Generator<D> {
             pool,
             sources: (0..cores).map(source).collect(),
             format: KeyFormat::new(&setup.prefix, workload.key_size as usize),
-            values: Values::new(workload.value_size as usize),
+            values: Values::new(workload.list_sizes(), workload.compressible.unwrap_or(0)),
             start: Instant::now(),
             scratch: vec![0; READ_BUFFER_BYTES],
             key: Vec::new(),
@@ -305,11 +306,23 @@ impl<D: Driver> Generator<D> {
         }
         let core = self.pool.core_of(index);
         let Some((op, key)) = self.select_operation(core, &phase.plan) else { return false };
+        if matches!(op, Op::Put | Op::SetField | Op::Conditional) {
+            self.values.write(key, &mut self.value);
+        }
+        let (value, workload) = (&self.value[..], &self.setup.workload);
         let wire = match op {
+            Op::Get if workload.mix.value_kind() == ValueKind::Map => WireRequest::GetMap,
             Op::Get | Op::Rmw => WireRequest::Get,
-            Op::Put => {
-                self.values.write(key, &mut self.value);
-                WireRequest::Put { value: &self.value, context: &[] }
+            Op::Put => WireRequest::Put { value, context: &[] },
+            Op::Conditional => WireRequest::PutIfPresent { value },
+            Op::Extend => WireRequest::Extend,
+            Op::Increment => WireRequest::Increment,
+            Op::SetField if phase.plan.is_fill => {
+                WireRequest::SetFields { first: 0, count: workload.fields, value }
+            }
+            Op::SetField => {
+                let first = self.sources[core].operations.draw_field();
+                WireRequest::SetFields { first, count: 1, value }
             }
             Op::Delete => WireRequest::Delete,
             Op::Scan => WireRequest::Scan {
@@ -330,10 +343,15 @@ impl<D: Driver> Generator<D> {
         let cores = self.sources.len();
         let source = &mut self.sources[core];
         let mut draws_left = if plan.is_fill { usize::MAX } else { MAX_DRAWS_PER_CORE * cores };
+        let write = match self.setup.workload.mix.value_kind() {
+            ValueKind::Bytes => Op::Put,
+            ValueKind::Counter => Op::Increment,
+            ValueKind::Map => Op::SetField,
+        };
         loop {
             let (op, key) = match plan {
-                Plan { is_fill: true, .. } => (Op::Put, source.next_to_fill()?),
-                Plan { only_overwrites: true, .. } => (Op::Put, source.draw_stored_key()),
+                Plan { is_fill: true, .. } => (write, source.next_to_fill()?),
+                Plan { only_overwrites: true, .. } => (write, source.draw_stored_key()),
                 Plan { .. } => source.draw_operation(),
             };
             self.format.write(key, &mut self.key);
@@ -352,11 +370,15 @@ impl<D: Driver> Generator<D> {
         let retry = &mut self.sources[connection.core].retry;
         let mut write_backs = Vec::new();
         let received = connection.receive_replies(driver, scratch, |request, outcome, reply| {
-            match find_reply_error(&request, &outcome, values, setup.checks_content)? {
+            match find_reply_error(&request, &outcome, values, setup)? {
                 None if request.op == Op::Rmw && outcome != Outcome::Stored => {
                     write_backs.push((request, D::causal_context(reply).to_vec()));
                 }
-                None => phase.record_success(&request, outcome == Outcome::Missing, now),
+                None => {
+                    let is_absent = matches!(request.op, Op::Extend | Op::Conditional)
+                        && D::is_key_absent(reply);
+                    phase.record_success(&request, is_absent || outcome == Outcome::Missing, now);
+                }
                 Some(kind) => {
                     phase.record_error(&request, kind);
                     if phase.plan.is_fill {
@@ -383,20 +405,23 @@ fn find_reply_error<'a>(
     request: &Request,
     outcome: &'a Outcome<'_>,
     values: &Values,
-    checks_content: bool,
+    setup: &Setup,
 ) -> Result<Option<&'a str>, BenchError> {
     match (request.op, outcome) {
+        (Op::Get, Outcome::Value(_)) if setup.workload.mix.value_kind() != ValueKind::Bytes => {
+            Ok(None)
+        }
         (Op::Get | Op::Rmw, Outcome::Value(value)) => {
-            if value.len() != values.size() {
+            if value.len() != values.size_of(request.key) {
                 Ok(Some("wrong-length"))
-            } else if checks_content && !values.is_value_of(request.key, value) {
+            } else if setup.checks_content && !values.is_value_of(request.key, value) {
                 Ok(Some("wrong-content"))
             } else {
                 Ok(None)
             }
         }
-        (Op::Put | Op::Rmw | Op::Delete, Outcome::Stored)
-        | (Op::Get | Op::Rmw | Op::Scan, Outcome::Missing)
+        (op, Outcome::Stored) if !matches!(op, Op::Get | Op::Scan) => Ok(None),
+        (Op::Get | Op::Rmw | Op::Scan | Op::Extend | Op::Conditional, Outcome::Missing)
         | (Op::Scan, Outcome::Listed) => Ok(None),
         (_, Outcome::Failed(kind)) => Ok(Some(kind.as_ref())),
         (op, Outcome::Value(_) | Outcome::Missing | Outcome::Stored | Outcome::Listed) => {

@@ -74,8 +74,18 @@ fn start_server(refuse: u32) -> (String, Store) {
     (addr, store)
 }
 
-const READS: Mix =
-    Mix { read: 100, update: 0, insert: 0, scan: 0, read_modify_write: 0, delete: 0 };
+const READS: Mix = Mix {
+    read: 100,
+    update: 0,
+    insert: 0,
+    scan: 0,
+    read_modify_write: 0,
+    delete: 0,
+    extend: 0,
+    increment: 0,
+    set_field: 0,
+    conditional: 0,
+};
 
 fn build_setup(keys: u64, value_size: usize) -> Setup {
     Setup {

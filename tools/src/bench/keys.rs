@@ -125,10 +125,37 @@ impl KeyFormat {
     }
 }
 
-/// Incompressible values that depend only on the key and the size, so that any run can verify them.
+/// The size of a value for each percent of the keys.
+#[derive(Debug)]
+pub struct ValueSizes(pub [u32; 100]);
+
+impl ValueSizes {
+    #[inline]
+    pub fn get(&self, key: u64) -> u32 {
+        let spread = key.wrapping_mul(0xd6e8_feb8_6659_fd93) >> 32;
+        self.0[((spread * 100) >> 32) as usize]
+    }
+
+    pub fn mean(&self) -> u32 {
+        self.0.iter().sum::<u32>() / 100
+    }
+}
+
+/// Random bytes, of which the first `compressible` in each hundred are zeros. The seed is constant:
+/// a later run with another seed must be able to verify the values.
+pub fn build_pattern(bytes: usize, compressible: u8) -> Vec<u8> {
+    let mut pattern = vec![0; bytes];
+    Random::new(0x636f_726f_6e65_7431).fill(&mut pattern);
+    for hundred in pattern.as_chunks_mut::<100>().0 {
+        hundred[..usize::from(compressible.min(100))].fill(0);
+    }
+    pattern
+}
+
+/// Values that depend only on the key and the workload, so that any run can verify them.
 #[derive(Debug)]
 pub struct Values {
-    size: usize,
+    sizes: ValueSizes,
     pattern: Vec<u8>,
 }
 
@@ -140,26 +167,26 @@ const PATTERN_OFFSETS: u64 = 1 << 22;
 const STAMP_BYTES: usize = 8;
 
 impl Values {
-    pub fn new(size: usize) -> Values {
-        let mut pattern = vec![0; size + PATTERN_OFFSETS as usize];
-        // A constant seed: a later run with another seed must be able to verify these values.
-        Random::new(0x636f_726f_6e65_7431).fill(&mut pattern);
-        Values { size, pattern }
+    pub fn new(sizes: ValueSizes, compressible: u8) -> Values {
+        let largest = sizes.0.into_iter().max().unwrap_or(0) as usize;
+        Values { sizes, pattern: build_pattern(largest + PATTERN_OFFSETS as usize, compressible) }
     }
 
-    pub fn size(&self) -> usize {
-        self.size
+    #[inline]
+    pub fn size_of(&self, number: u64) -> usize {
+        self.sizes.get(number) as usize
     }
 
     /// Returns the stamp (the encoded key number), the number of stamp bytes that start the value,
     /// and the rest of the value.
     #[inline]
     pub fn derive_parts(&self, number: u64) -> ([u8; STAMP_BYTES], usize, &[u8]) {
-        let stamp = STAMP_BYTES.min(self.size);
+        let size = self.size_of(number);
+        let stamp = STAMP_BYTES.min(size);
         // The top bits of the product spread adjacent keys over the whole pattern.
         let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let offset = (spread >> (64 - PATTERN_OFFSETS.trailing_zeros())) as usize;
-        (number.to_le_bytes(), stamp, &self.pattern[offset..offset + self.size - stamp])
+        (number.to_le_bytes(), stamp, &self.pattern[offset..offset + size - stamp])
     }
 
     /// Replaces the content of `value`.
@@ -173,7 +200,9 @@ impl Values {
 
     pub fn is_value_of(&self, number: u64, value: &[u8]) -> bool {
         let (number, stamp, body) = self.derive_parts(number);
-        value.len() == self.size && value[..stamp] == number[..stamp] && value[stamp..] == *body
+        value.len() == stamp + body.len()
+            && value[..stamp] == number[..stamp]
+            && value[stamp..] == *body
     }
 }
 
@@ -188,7 +217,7 @@ mod tests {
 
     #[test]
     fn values_of_adjacent_keys_do_not_overlap() {
-        let values = Values::new(1024);
+        let values = Values::new(ValueSizes([1024; 100]), 0);
         let start = |number| values.derive_parts(number).2.as_ptr() as usize;
         for first in [0u64, 1_000, 123_456_789] {
             let mut all: Vec<usize> = (first..first + 64).map(start).collect();
@@ -254,7 +283,7 @@ mod tests {
     #[test]
     fn value_matches_only_its_own_key() {
         for size in [0usize, 1, 8, 9, 1024] {
-            let values = Values::new(size);
+            let values = Values::new(ValueSizes([size as u32; 100]), 0);
             let mut value = Vec::new();
             values.write(77, &mut value);
             assert_eq!(value.len(), size);

@@ -13,6 +13,8 @@ use super::worker::{Input, Update, write_line};
 use crate::common::login::Login;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The sshd of a jump host drops logins while 10 others are under way.
+const MAX_LOGINS: usize = 8;
 /// Holds the heartbeats of 30 minutes; after that, they wait in the pipe.
 const MAX_QUEUED_LINES: usize = 4096;
 /// The histograms of a phase take less than 8 MiB.
@@ -52,8 +54,14 @@ impl Link {
                 BenchError::Refused(format!("cannot run {ssh}: {error}; install it, or use --ssh"))
             })
         };
-        let links: Vec<Link> = args.hosts.iter().map(spawn).collect::<Result<_, _>>()?;
-        links.into_iter().map(|mut link| link.await_greeting().map(|it| (link, it))).collect()
+        let mut greeted = Vec::new();
+        for hosts in args.hosts.chunks(MAX_LOGINS) {
+            for mut link in hosts.iter().map(spawn).collect::<Result<Vec<Link>, _>>()? {
+                let greeting = link.await_greeting()?;
+                greeted.push((link, greeting));
+            }
+        }
+        Ok(greeted)
     }
 
     fn spawn(command: &mut Command, host: Option<String>) -> io::Result<Link> {

@@ -104,7 +104,7 @@ impl Driver for MemcachedDriver {
                 out.extend_from_slice(b"md ");
                 out.extend_from_slice(key);
             }
-            WireRequest::Scan { .. } => unreachable!("`RunArgs::build_job` refuses scans"),
+            _ => unreachable!("`RunArgs::check_support` refuses other requests"),
         }
         out.extend_from_slice(b"\r\n");
     }

@@ -39,6 +39,7 @@ mod memcached;
 pub(crate) mod page;
 mod phase;
 mod pool;
+mod presets;
 pub mod process;
 pub(crate) mod random;
 mod raw;

@@ -62,7 +62,7 @@ pub(crate) fn add_measurements(page: &mut Page, runs: &[Report]) {
 
 pub fn render_comparison(comparison: &Comparison, a: &[Report], b: &[Report]) -> String {
     let mut page = Page::new("Coronet benchmark: B against A");
-    page.add_callout(&format!("Verdict: {}", comparison.describe_verdict()))
+    page.add_result(&format!("Verdict: {}", comparison.describe_verdict()))
         .add_table(&comparison.build_table());
     for note in &comparison.notes {
         page.add_paragraph(&format!("Note: {note}."));
@@ -142,7 +142,7 @@ fn add_searches(page: &mut Page, runs: &[Report]) {
         let objective = [0.0, highest].map(|rate| (rate, search.objective_us / 1e3));
         chart.add(Series::dashed("objective", objective));
         page.add_heading(&format!("Search {name}"))
-            .add_callout(&search.format_verdict())
+            .add_result(&search.format_verdict())
             .add_chart(&chart);
     }
 }

@@ -57,6 +57,10 @@ pub struct Report {
     pub scan: Option<OpFigures>,
     pub rmw: Option<OpFigures>,
     pub delete: Option<OpFigures>,
+    pub extend: Option<OpFigures>,
+    pub increment: Option<OpFigures>,
+    pub set_field: Option<OpFigures>,
+    pub conditional: Option<OpFigures>,
     /// Number of errors by kind.
     pub errors: BTreeMap<String, u64>,
     pub events: Vec<Event>,
@@ -103,7 +107,11 @@ pub struct Fill {
 
 impl Report {
     pub fn figures(&self, op: Op) -> Option<&OpFigures> {
-        [&self.get, &self.put, &self.scan, &self.rmw, &self.delete][op as usize].as_ref()
+        let Report {
+            get, put, scan, rmw, delete, extend, increment, set_field, conditional, ..
+        } = self;
+        [get, put, scan, rmw, delete, extend, increment, set_field, conditional][op as usize]
+            .as_ref()
     }
 
     /// The operations that succeeded at least once.
@@ -127,14 +135,14 @@ impl Report {
             (None, Some(rate)) => format!("open loop at {rate}/s"),
             (None, None) => "closed loop".to_owned(),
         };
-        let Workload { keys, value_size, distribution, mix, .. } = &self.workload;
+        let Workload { keys, distribution, mix, .. } = &self.workload;
         let distribution = format!("{distribution:?}").to_lowercase();
         format!(
-            "{pacing}, {} x {} deep, {} ({distribution}), {value_size} byte \
-             values, {mix}",
+            "{pacing}, {} x {} deep, {} ({distribution}), {}, {mix}",
             format_count(self.connections, "connection"),
             self.depth,
-            format_count(keys, "key")
+            format_count(keys, "key"),
+            self.workload.describe_values(),
         )
     }
 

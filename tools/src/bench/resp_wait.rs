@@ -79,7 +79,7 @@ impl Driver for RespWaitDriver {
         key: &[u8],
         request: WireRequest<'_>,
     ) {
-        write_command(&mut out.bytes, key, request);
+        write_command(&mut out.bytes, key, request, None);
         if matches!(request, WireRequest::Get) {
             out.state.sent.push_back(SentCommand::Read(id));
         } else {

@@ -126,7 +126,7 @@ impl Session<'_> {
     /// Inserts let a tree grow, so its amplification never settles.
     fn measures_until_settled(&self) -> bool {
         let mix = &self.job.setup.workload.mix;
-        let can_settle = mix.update + mix.read_modify_write > 0 && mix.insert == 0;
+        let can_settle = mix.count_rewrites() > 0 && mix.insert == 0;
         self.settle_limit.is_some() && can_settle && !self.args.has_limit()
     }
 
@@ -354,6 +354,10 @@ fn add_results(settings: Report, result: PhaseResult, series: Vec<Sample>) -> Re
         scan: summarize_op(Op::Scan),
         rmw: summarize_op(Op::Rmw),
         delete: summarize_op(Op::Delete),
+        extend: summarize_op(Op::Extend),
+        increment: summarize_op(Op::Increment),
+        set_field: summarize_op(Op::SetField),
+        conditional: summarize_op(Op::Conditional),
         send_lag_us: result.recorder.send_lag.percentiles(),
         errors: result.recorder.errors,
         events: result.events,

@@ -48,6 +48,10 @@ impl KeySource {
             Operation::Scan => Op::Scan,
             Operation::ReadModifyWrite => Op::Rmw,
             Operation::Delete => Op::Delete,
+            Operation::Extend => Op::Extend,
+            Operation::Increment => Op::Increment,
+            Operation::SetField => Op::SetField,
+            Operation::Conditional => Op::Conditional,
         };
         // Each process inserts its own keys, and never reads the inserts of another process.
         let inserted = key.checked_sub(self.keys);

@@ -1,17 +1,20 @@
 //! What clients do: the data, the mix of operations, and a seeded stream of them.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use anstream::eprintln;
-use coronet_net::text::{decode_text, format_bytes};
-use serde::{Deserialize, Deserializer, Serialize};
+use coronet_net::text::{decode_text, format_bytes, format_millis_setting, parse_lifetime};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::keys::{Distribution, KeyPicker, MAX_KEYS};
+use super::keys::{Distribution, KeyPicker, MAX_KEYS, ValueSizes};
+use super::presets;
 use super::random::Random;
 use super::ycsb_file::YcsbFile;
 use crate::common::args::parse_size;
 
 const MAX_FILE_BYTES: u64 = 64 << 10;
+const MAX_LIFETIME_MILLIS: u64 = 36_500 * 86_400_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
@@ -25,6 +28,21 @@ pub enum Operation {
     /// Reads a key, then writes it with the causal context of the read.
     ReadModifyWrite,
     Delete,
+    /// Gives a key its whole lifetime again.
+    Extend,
+    Increment,
+    /// Writes one field of a map.
+    SetField,
+    /// Overwrites a key if it has a value.
+    Conditional,
+}
+
+/// What all keys of a workload hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueKind {
+    Bytes,
+    Counter,
+    Map,
 }
 
 /// Percentages of the operations; they add up to 100.
@@ -37,10 +55,14 @@ pub struct Mix {
     pub scan: u32,
     pub read_modify_write: u32,
     pub delete: u32,
+    pub extend: u32,
+    pub increment: u32,
+    pub set_field: u32,
+    pub conditional: u32,
 }
 
 impl Mix {
-    fn shares(&self) -> [(Operation, &'static str, u32); 6] {
+    fn shares(&self) -> [(Operation, &'static str, u32); 10] {
         [
             (Operation::Read, "reads", self.read),
             (Operation::Update, "updates", self.update),
@@ -48,7 +70,29 @@ impl Mix {
             (Operation::Scan, "scans", self.scan),
             (Operation::ReadModifyWrite, "read-modify-writes", self.read_modify_write),
             (Operation::Delete, "deletes", self.delete),
+            (Operation::Extend, "extensions", self.extend),
+            (Operation::Increment, "increments", self.increment),
+            (Operation::SetField, "writes of a field", self.set_field),
+            (Operation::Conditional, "conditional writes", self.conditional),
         ]
+    }
+
+    pub fn value_kind(&self) -> ValueKind {
+        match (self.increment, self.set_field) {
+            (0, 0) => ValueKind::Bytes,
+            (_, 0) => ValueKind::Counter,
+            _ => ValueKind::Map,
+        }
+    }
+
+    /// Percentage of the operations that write a stored key again.
+    pub fn count_rewrites(&self) -> u32 {
+        self.update
+            + self.read_modify_write
+            + self.extend
+            + self.increment
+            + self.set_field
+            + self.conditional
     }
 }
 
@@ -69,8 +113,21 @@ pub struct Workload {
     pub keys: u64,
     #[serde(deserialize_with = "deserialize_size")]
     pub key_size: u32,
+    /// Of a value, or of a field. The mean of `value_sizes`, if there are any.
     #[serde(deserialize_with = "deserialize_size")]
     pub value_size: u32,
+    /// Percentage of the keys by the size of their value.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub value_sizes: BTreeMap<String, u32>,
+    /// Percentage of each value that is zeros.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compressible: Option<u8>,
+    /// Of every write, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "deserialize_lifetime", serialize_with = "serialize_lifetime")]
+    pub lifetime: Option<u64>,
+    /// Of each map.
+    pub fields: u32,
     pub distribution: Distribution,
     /// Exponent of the zipfian and latest distributions.
     pub zipf: f64,
@@ -86,6 +143,10 @@ impl Default for Workload {
             keys: 100_000,
             key_size: 24,
             value_size: 1024,
+            value_sizes: BTreeMap::new(),
+            compressible: None,
+            lifetime: None,
+            fields: 8,
             distribution: Distribution::Uniform,
             zipf: 0.99,
             max_scan_length: 100,
@@ -102,15 +163,20 @@ pub enum WorkloadError {
     Syntax(#[from] toml::de::Error),
     #[error("the mix adds up to {0} %: make it 100")]
     MixTotal(u64),
+    #[error("{0}")]
+    Inconsistent(&'static str),
     #[error("{field} is {value}: use {min} to {max}")]
     OutOfRange { field: &'static str, value: f64, min: f64, max: f64 },
 }
 
 impl Workload {
-    /// Returns the YCSB workload of this name, or else reads the file at this path.
+    /// Returns the preset or YCSB workload of this name, or else reads the file at this path.
     pub fn load(name_or_path: &str) -> Result<Workload, WorkloadError> {
         if let Some(workload) = Workload::ycsb(name_or_path) {
             return Ok(workload);
+        }
+        if let Some(text) = presets::find_preset(name_or_path) {
+            return Workload::from_toml(text);
         }
         let unreadable = |source| WorkloadError::Unreadable { path: name_or_path.into(), source };
         let text = read_file(name_or_path).map_err(unreadable)?;
@@ -131,8 +197,9 @@ impl Workload {
     }
 
     pub fn from_toml(text: &str) -> Result<Workload, WorkloadError> {
-        let workload: Workload = toml::from_str(text)?;
+        let mut workload: Workload = toml::from_str(text)?;
         workload.validate()?;
+        workload.value_size = workload.list_sizes().mean();
         Ok(workload)
     }
 
@@ -162,10 +229,56 @@ impl Workload {
         check_range("value_size", self.value_size.into(), 0.0, 16_777_216.0)?;
         check_range("zipf", self.zipf, 0.001, 10.0)?;
         check_range("max_scan_length", self.max_scan_length.into(), 1.0, 10_000.0)?;
+        check_range("compressible", self.compressible.unwrap_or(0).into(), 0.0, 100.0)?;
+        check_range("fields", self.fields.into(), 1.0, 1000.0)?;
         match self.mix.shares().iter().map(|share| u64::from(share.2)).sum() {
-            100 => Ok(()),
+            100 => {
+                self.find_inconsistency().map_or(Ok(()), |it| Err(WorkloadError::Inconsistent(it)))
+            }
             total => Err(WorkloadError::MixTotal(total)),
         }
+    }
+
+    fn find_inconsistency(&self) -> Option<&'static str> {
+        let (mix, sizes) = (&self.mix, &self.value_sizes);
+        let plain = mix.update + mix.insert + mix.read_modify_write + mix.conditional;
+        if [plain, mix.increment, mix.set_field].iter().filter(|share| **share > 0).count() > 1 {
+            Some(
+                "a key holds a value, a counter or a map: mix increment or set_field only with read, scan, delete and extend",
+            )
+        } else if mix.extend > 0 && self.lifetime.is_none() {
+            Some("extend needs a lifetime, such as lifetime = \"30m\"")
+        } else if sizes
+            .keys()
+            .any(|size| !parse_size::<u32>(size).is_ok_and(|size| size <= 16 << 20))
+        {
+            Some(
+                "value_sizes has a name that is no size: use 0 to 16MiB, as in { 300 = 90, 4KiB = 10 }",
+            )
+        } else if !sizes.is_empty() && sizes.values().copied().map(u64::from).sum::<u64>() != 100 {
+            Some("the percentages of value_sizes do not add up to 100: correct them")
+        } else {
+            None
+        }
+    }
+
+    /// Requires a valid workload.
+    pub fn list_sizes(&self) -> ValueSizes {
+        let sizes = self.value_sizes.iter();
+        let mut all = sizes.flat_map(|(size, percent)| {
+            std::iter::repeat_n(parse_size(size).ok(), *percent as usize)
+        });
+        ValueSizes(std::array::from_fn(|_| all.next().flatten().unwrap_or(self.value_size)))
+    }
+
+    /// Size, compressibility and lifetime of the values.
+    pub fn describe_values(&self) -> String {
+        let mut text = format!("{} byte values", self.value_size);
+        text.extend((!self.value_sizes.is_empty()).then_some(" on average"));
+        text.extend((self.mix.set_field > 0).then(|| format!(" in {} fields", self.fields)));
+        text.extend(self.compressible.map(|percent| format!(", {percent} % compressible")));
+        text.extend(self.lifetime.map(|it| format!(", lifetime {}", format_millis_setting(it))));
+        text
     }
 
     /// Requires a valid workload. Equal seeds give equal streams.
@@ -177,13 +290,14 @@ impl Workload {
             picker: KeyPicker::new(self.distribution, self.keys, self.zipf, seed),
             random: Random::new(!seed),
             max_scan_length: self.max_scan_length,
+            fields: self.fields,
         }
     }
 }
 
 fn read_file(path: &str) -> io::Result<String> {
     let file = std::fs::File::open(path).map_err(|error| {
-        io::Error::new(error.kind(), format!("{error}; use a to f for YCSB, or a workload file"))
+        io::Error::new(error.kind(), format!("{error}; use a to f for YCSB, sessions, rate-limits, carts, events, or a workload file"))
     })?;
     let mut bytes = Vec::new();
     if file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_FILE_BYTES {
@@ -202,6 +316,26 @@ fn deserialize_size<'de, D: Deserializer<'de>>(input: D) -> Result<u32, D::Error
     size.map_err(serde::de::Error::custom)
 }
 
+/// Milliseconds, at least 1. A number without a unit counts seconds.
+pub fn parse_lifetime_millis(text: &str) -> Result<u64, String> {
+    let millis = parse_lifetime(text).and_then(|time| u64::try_from(time.as_millis()).ok());
+    let millis = millis.filter(|millis| (1..=MAX_LIFETIME_MILLIS).contains(millis));
+    millis
+        .ok_or_else(|| format!("{text:?} is no lifetime: use 1ms to 36500d, as in 90s, 30m or 7d"))
+}
+
+fn deserialize_lifetime<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {
+    let millis = match toml::Value::deserialize(input)? {
+        toml::Value::String(text) => parse_lifetime_millis(&text),
+        number => parse_lifetime_millis(&number.to_string()),
+    };
+    millis.map(Some).map_err(serde::de::Error::custom)
+}
+
+fn serialize_lifetime<S: Serializer>(millis: &Option<u64>, output: S) -> Result<S::Ok, S::Error> {
+    millis.map(format_millis_setting).serialize(output)
+}
+
 fn check_range(field: &'static str, value: f64, min: f64, max: f64) -> Result<(), WorkloadError> {
     match (min..=max).contains(&value) {
         true => Ok(()),
@@ -216,6 +350,7 @@ pub struct Operations {
     picker: KeyPicker,
     random: Random,
     max_scan_length: u32,
+    fields: u32,
 }
 
 impl Operations {
@@ -226,15 +361,17 @@ impl Operations {
         let key = match operation {
             Operation::Read | Operation::Scan => self.picker.next_read(),
             Operation::Insert => self.picker.next_insert(),
-            Operation::Update | Operation::ReadModifyWrite | Operation::Delete => {
-                self.picker.next_update()
-            }
+            _ => self.picker.next_update(),
         };
         (operation, key)
     }
 
     pub(super) fn draw_updated_key(&mut self) -> u64 {
         self.picker.next_update()
+    }
+
+    pub fn draw_field(&mut self) -> u32 {
+        self.random.draw_below(self.fields.into()) as u32
     }
 
     pub fn draw_scan_length(&mut self) -> u32 {
@@ -247,8 +384,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ycsb_streams_follow_their_mix_and_insert_new_keys() {
-        for name in ["a", "B", "ycsb-c", "d", "e", "f"] {
+    fn presets_follow_their_mix_and_insert_new_keys() {
+        for name in
+            ["a", "B", "ycsb-c", "d", "e", "f", "Sessions", "rate_limits", "carts", "events"]
+        {
             let workload = Workload::load(name).unwrap();
             workload.validate().unwrap();
             let mut operations = workload.generate_operations(1);
@@ -266,6 +405,19 @@ mod tests {
     }
 
     #[test]
+    fn keys_have_the_sizes_of_the_distribution_also_after_a_round_trip() {
+        let workload =
+            Workload::from_toml("lifetime = 90\nvalue_sizes = { 100 = 90, '4 KiB' = 10 }").unwrap();
+        assert_eq!((workload.value_size, workload.lifetime), (499, Some(90_000)));
+        let copy: Workload =
+            serde_json::from_str(&serde_json::to_string(&workload).unwrap()).unwrap();
+        assert_eq!(copy, workload);
+        let sizes = copy.list_sizes();
+        let large = (0..10_000).filter(|key| sizes.get(*key) == 4096).count();
+        assert!(large.abs_diff(1000) < 100, "{large}");
+    }
+
+    #[test]
     fn file_overrides_defaults_and_its_mistakes_are_named() {
         let workload = Workload::from_toml("distribution = 'latest'\n[mix]\ndelete = 100").unwrap();
         assert_eq!(workload.distribution, Distribution::Latest);
@@ -275,6 +427,11 @@ mod tests {
             ("zipf = nan", "zipf is NaN"),
             ("kees = 1", "unknown field `kees`"),
             ("mix.read = 99", "adds up to 99"),
+            ("mix = { update = 50, increment = 50 }", "a counter or a map"),
+            ("mix.extend = 100", "needs a lifetime"),
+            ("lifetime = 'soon'", "is no lifetime"),
+            ("value_sizes = { 100 = 99 }", "do not add up"),
+            ("value_sizes = { large = 100 }", "no size"),
         ] {
             let error = Workload::from_toml(text).unwrap_err().to_string();
             assert!(error.contains(message), "{error}");

@@ -78,7 +78,7 @@ impl<'a> YcsbFile<'a> {
         }
         let [read, update, insert, scan, read_modify_write] =
             percents.map(|percent| percent.round() as u32);
-        Ok(Mix { read, update, insert, scan, read_modify_write, delete: 0 })
+        Ok(Mix { read, update, insert, scan, read_modify_write, ..Mix::default() })
     }
 
     fn take_number(&mut self, name: &str) -> Result<Option<u32>, String> {

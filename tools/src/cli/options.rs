@@ -400,8 +400,10 @@ mod tests {
     #[test]
     fn command_of_every_preset_is_valid_at_any_scale() {
         for data_bytes in [1, 32 << 20, 1 << 40] {
-            for configuration in build_grid(&Default::default(), data_bytes, false).unwrap() {
-                let command = configuration.format_command("carts").replace('\'', "");
+            for configuration in
+                build_grid(&Default::default(), data_bytes, Some(60_000), false).unwrap()
+            {
+                let command = configuration.format_command("carts", 0.3).replace('\'', "");
                 CliArgs::try_parse_from(command.split(' ')).unwrap();
             }
         }

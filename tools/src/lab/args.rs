@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, value_parser};
 use coronet_net::text::{format_size_setting, parse_size};
 
-use super::grid::{MIN_MEMTABLE_BYTES, Strategy};
+use super::grid::MIN_MEMTABLE_BYTES;
 use super::objective::Objective;
+use crate::bench::workload::parse_lifetime_millis;
 
 const DEFAULT_RESULTS_DIR: &str = "lab-results";
 
@@ -63,12 +64,12 @@ pub struct RunArgs {
 
 #[derive(Debug, Args)]
 pub struct ExperimentArgs {
-    /// Run a YCSB workload (a to f) or a workload file. Defaults to 75 % overwrites and 25 % reads
-    /// of uniform keys with values of 2 KiB.
+    /// Run sessions, rate-limits, carts, events, a YCSB workload (a to f) or a workload file.
+    /// Defaults to 75 % overwrites and 25 % reads of uniform keys with values of 2 KiB.
     #[arg(long, value_name = "NAME|FILE")]
     pub workload: Option<String>,
     /// Take the requests from a file of `coronet trace record`.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["workload", "keys"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["workload", "keys", "lifetime"])]
     pub trace: Option<PathBuf>,
     /// Use this many keys. Defaults to the number in the workload; --quick limits it to 10000 keys
     /// and 20 MiB.
@@ -81,9 +82,12 @@ pub struct ExperimentArgs {
     /// and is halved while the first runs fall behind.
     #[arg(long, value_parser = value_parser!(u64).range(1..=10_000_000))]
     pub rate: Option<u64>,
-    /// Make this percentage of each value compressible.
-    #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = value_parser!(u8).range(..=100))]
-    pub compressible: u8,
+    /// Make this percentage of each value compressible. Defaults to that of the workload, or 50.
+    #[arg(long, value_name = "PERCENT", value_parser = value_parser!(u8).range(..=100))]
+    pub compressible: Option<u8>,
+    /// Give the values this lifetime in production, as in 30m or 7d. The lab shortens it.
+    #[arg(long, value_name = "TIME", value_parser = parse_lifetime_millis)]
+    pub lifetime: Option<u64>,
     /// Give the node a block cache of this size. Defaults to 1/8 of the data.
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| parse_bytes(text, 1 << 20, 1 << 40))]
     pub cache: Option<u64>,
@@ -97,9 +101,10 @@ pub struct ExperimentArgs {
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub struct GridArgs {
-    /// Try these compaction strategies. Defaults to the first three without --runs.
-    #[arg(long, value_enum, value_delimiter = ',')]
-    pub strategy: Vec<Strategy>,
+    /// Try these strategies: leveled, lazy-leveled, tiered, bounded, fifo, default, or a policy with
+    /// parameters as for `keyspace set`. Defaults to the first three without --runs.
+    #[arg(long)]
+    pub strategy: Vec<String>,
     /// Add strategies between leveled and tiered, with this many sorted runs per level.
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..=99))]
     pub runs: Vec<u32>,

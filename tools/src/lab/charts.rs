@@ -53,7 +53,7 @@ pub fn build_trade_off_chart(
 }
 
 fn format_label(Row { configuration, .. }: &Row, base: &Tuning) -> String {
-    if configuration.strategy == Strategy::Default {
+    if configuration.strategy == Strategy::Default || configuration.policy.is_some() {
         return configuration.name.clone();
     }
     let mut parts = vec![format!("T={}", configuration.fanout)];

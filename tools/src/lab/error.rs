@@ -16,6 +16,8 @@ pub enum LabError {
     Unusable { path: PathBuf, reason: String },
     #[error(transparent)]
     Workload(#[from] WorkloadError),
+    #[error("--strategy: {0}")]
+    Strategy(String),
     #[error("{what} is {value}: use at most {max}")]
     TooLarge { what: &'static str, value: u64, max: u64 },
     #[error("{0} is missing: build it with `cargo build --release`")]
@@ -67,6 +69,7 @@ impl From<LabError> for CliError {
             LabError::Interrupted => Exit::Interrupted,
             LabError::File { .. } | LabError::Unusable { .. } | LabError::NoServer(_) => Exit::Data,
             LabError::Workload(_)
+            | LabError::Strategy(_)
             | LabError::TooLarge { .. }
             | LabError::OtherResults { .. }
             | LabError::NoRuns

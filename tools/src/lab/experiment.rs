@@ -5,17 +5,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coronet_net::codec::{TraceRecord, TracedOp};
-use coronet_net::text::{format_bytes, format_size_setting};
+use coronet_net::text::{format_bytes, format_millis_setting, format_size_setting};
 use serde::{Deserialize, Serialize};
 
 use super::LabError;
 use super::args::ExperimentArgs;
-use super::sender::count_entry_bytes;
+use super::live_data::LiveData;
+use super::sender::count_key_bytes;
 use super::source::Source;
 use super::trace::Trace;
-use crate::bench::workload::{Mix, Workload};
+use crate::bench::workload::{Mix, ValueKind, Workload};
 
-/// The generator stores 4 bytes per key.
+/// The generator stores 12 bytes per key.
 const MAX_KEYS: u64 = 200_000_000;
 const DEFAULT_KEYS: u64 = 64_000;
 const MAX_QUICK_KEYS: u64 = 10_000;
@@ -30,12 +31,31 @@ const MAX_DEFAULT_WRITE_BYTES_PER_SECOND: u64 = 6 << 20;
 const MAX_DEFAULT_READ_BYTES_PER_SECOND: u64 = 40 << 20;
 /// The default rate is derived from the first 100,000 requests.
 const SAMPLED_REQUESTS: u64 = 100_000;
+const DEFAULT_COMPRESSIBLE_PERCENT: u8 = 50;
+/// A run takes three lifetimes. Without `--keys`, the data is so small that one lifetime has at
+/// most so many requests.
+const MAX_LIFETIME_REQUESTS: u64 = 120_000;
+const MAX_QUICK_LIFETIME_REQUESTS: u64 = 40_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Origin {
     Workload(Workload),
-    Trace { path: PathBuf, checksum: u32 },
+    Trace {
+        path: PathBuf,
+        checksum: u32,
+        /// Only so many of its first requests are used.
+        #[serde(default)]
+        limit: Option<usize>,
+    },
+}
+
+/// The usual lifetime of the values. The lab shortens time as it shrinks the data.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Lifetime {
+    pub real_millis: u64,
+    /// In the lab, a value lasts for so many requests.
+    pub requests: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -52,24 +72,27 @@ pub struct Experiment {
     pub requests: u64,
     /// Requests per second.
     pub rate: u64,
+    #[serde(default)]
+    pub lifetime: Option<Lifetime>,
 }
 
 impl Experiment {
     pub fn plan(args: &ExperimentArgs, is_quick: bool) -> Result<(Experiment, Source), LabError> {
         let (origin, source) = match &args.trace {
             Some(path) => {
-                let trace = Trace::read(path)?;
+                let mut trace = Trace::read(path)?;
+                let is_cut = is_quick && trace.find_usual_lifetime().is_some();
+                let limit = is_cut.then_some(MAX_QUICK_LIFETIME_REQUESTS as usize * 2 / 3);
+                trace.truncate(limit);
                 let path = path.canonicalize().map_err(LabError::file(path))?;
-                (Origin::Trace { path, checksum: trace.checksum }, Source::Recorded(trace))
+                (Origin::Trace { path, checksum: trace.checksum, limit }, Source::Recorded(trace))
             }
             None => {
                 let workload = choose_workload(args, is_quick)?;
                 (Origin::Workload(workload.clone()), Source::Generated(workload))
             }
         };
-        let keys = source.generate_initial_data().count() as u64;
-        let data_bytes: u64 =
-            source.generate_initial_data().map(|put| u64::from(count_entry_bytes(&put))).sum();
+        let (keys, data_bytes) = measure_data(&source);
         let sample = source.stream_requests(args.seed);
         let usual_rate = choose_default_rate(sample, data_bytes / keys.max(1));
         let rate = args.rate.unwrap_or(usual_rate);
@@ -83,16 +106,23 @@ impl Experiment {
         } else {
             full_requests
         };
+        let lifetime = choose_lifetime(&source, rate);
+        let requests = requests.max(lifetime.map_or(0, |it| 2 * it.requests));
+        let compressible = match &source {
+            Source::Generated(workload) => args.compressible.or(workload.compressible),
+            Source::Recorded(_) => args.compressible,
+        };
         let experiment = Experiment {
             origin,
             seed: args.seed,
             keys,
             data_bytes,
-            compressible_percent: args.compressible,
+            compressible_percent: compressible.unwrap_or(DEFAULT_COMPRESSIBLE_PERCENT),
             cache_bytes: args.cache.unwrap_or((data_bytes / 8).max(1).next_multiple_of(1 << 20)),
             is_durable: args.durable,
             requests: args.requests.unwrap_or(requests),
             rate,
+            lifetime,
         };
         Ok((experiment, source))
     }
@@ -104,15 +134,31 @@ impl Experiment {
                 validate_workload(workload)?;
                 Ok(Source::Generated(workload.clone()))
             }
-            Origin::Trace { path, checksum } => match Trace::read(path)? {
-                trace if trace.checksum == *checksum => Ok(Source::Recorded(trace)),
+            Origin::Trace { path, checksum, limit } => match Trace::read(path)? {
+                mut trace if trace.checksum == *checksum => {
+                    trace.truncate(*limit);
+                    Ok(Source::Recorded(trace))
+                }
                 _ => Err(LabError::unusable(path, "it has changed; run the lab again")),
             },
         }
     }
 
+    /// Outlasts the initial data, and under FIFO its last window.
     pub fn warmup_requests(&self) -> u64 {
-        self.requests / 4
+        (self.requests / 4).max(self.lifetime.map_or(0, |it| it.requests * 11 / 10))
+    }
+
+    /// The ratio of a lifetime in the lab to the real one.
+    pub fn time_scale(&self) -> f64 {
+        self.lifetime.map_or(1.0, |it| {
+            (it.requests * 1000 / self.rate).max(1) as f64 / it.real_millis as f64
+        })
+    }
+
+    pub fn scale_lifetime(&self, request: TraceRecord) -> TraceRecord {
+        let lifetime_millis = (request.lifetime_millis as f64 * self.time_scale()).ceil() as u64;
+        TraceRecord { lifetime_millis, ..request }
     }
 
     /// Number of unpaced requests after the measured phase.
@@ -127,6 +173,55 @@ impl Experiment {
     }
 }
 
+/// The number of keys and their bytes with the values: at the start, or for a trace with lifetimes
+/// also those that it creates within one.
+fn measure_data(source: &Source) -> (u64, u64) {
+    let created = match source {
+        Source::Recorded(trace) if trace.find_usual_lifetime().is_some() => {
+            trace.records.len() * 3 / 2
+        }
+        _ => 0,
+    };
+    let (mut data, mut keys) = (LiveData::default(), 0);
+    for write in source.generate_initial_data().chain(source.stream_requests(0).take(created)) {
+        let before = data.count_bytes(0);
+        let written = data.apply_request(&write, 0);
+        keys += u64::from(written > 0 && data.count_bytes(0) == before + written);
+    }
+    (keys, data.count_bytes(0))
+}
+
+/// Requests per key within a lifetime, if the data is to keep its size: inserts replace each key
+/// once, and without them each is written twice.
+fn count_requests_per_key(mix: &Mix) -> f64 {
+    if mix.insert > 0 {
+        100.0 / f64::from(mix.insert)
+    } else {
+        200.0 / f64::from(mix.count_rewrites().max(10))
+    }
+}
+
+fn choose_lifetime(source: &Source, rate: u64) -> Option<Lifetime> {
+    let (real_millis, real_rate, most) = match source {
+        Source::Generated(workload) => (
+            workload.lifetime?,
+            rate as f64,
+            workload.keys as f64 * count_requests_per_key(&workload.mix),
+        ),
+        // A key that the trace extends must outlast the time until the trace repeats that.
+        Source::Recorded(trace) => {
+            let requests = trace.records.len() as f64;
+            (
+                trace.find_usual_lifetime()?,
+                requests / trace.count_seconds().max(1e-3),
+                1.5 * requests,
+            )
+        }
+    };
+    let requests = most.min(real_millis as f64 / 1000.0 * real_rate).ceil() as u64;
+    Some(Lifetime { real_millis, requests })
+}
+
 fn choose_workload(args: &ExperimentArgs, is_quick: bool) -> Result<Workload, LabError> {
     let mut workload = match &args.workload {
         Some(name) => Workload::load(name)?,
@@ -138,9 +233,17 @@ fn choose_workload(args: &ExperimentArgs, is_quick: bool) -> Result<Workload, La
             ..Workload::default()
         },
     };
+    workload.lifetime = args.lifetime.or(workload.lifetime);
     if is_quick {
-        let fitting = MAX_QUICK_DATA_BYTES / u64::from(workload.key_size + workload.value_size);
-        workload.keys = workload.keys.min(fitting).min(MAX_QUICK_KEYS);
+        let fields = if workload.mix.value_kind() == ValueKind::Map { workload.fields } else { 1 };
+        let bytes =
+            u64::from(workload.key_size) + u64::from(workload.value_size) * u64::from(fields);
+        workload.keys = workload.keys.min(MAX_QUICK_DATA_BYTES / bytes).min(MAX_QUICK_KEYS);
+    }
+    if workload.lifetime.is_some() {
+        let most = if is_quick { MAX_QUICK_LIFETIME_REQUESTS } else { MAX_LIFETIME_REQUESTS };
+        workload.keys =
+            workload.keys.min((most as f64 / count_requests_per_key(&workload.mix)) as u64);
     }
     workload.keys = args.keys.unwrap_or(workload.keys);
     validate_workload(&workload)?;
@@ -158,9 +261,13 @@ fn choose_default_rate(requests: impl Iterator<Item = TraceRecord>, mean_entry_b
     let mut read = 1;
     for request in requests.take(SAMPLED_REQUESTS as usize) {
         match request.op {
-            TracedOp::Put | TracedOp::Delete => written += u64::from(count_entry_bytes(&request)),
             TracedOp::Get => read += mean_entry_bytes,
             TracedOp::List => read += mean_entry_bytes * u64::from(request.size),
+            // These write the whole value again.
+            TracedOp::Extend | TracedOp::SetField | TracedOp::RemoveField => {
+                written += mean_entry_bytes
+            }
+            _ => written += u64::from(count_key_bytes(&request) + request.size),
         }
     }
     let by_writes = MAX_DEFAULT_WRITE_BYTES_PER_SECOND * SAMPLED_REQUESTS / written;
@@ -188,7 +295,13 @@ impl fmt::Display for Experiment {
             self.rate,
             if self.is_durable { "durable" } else { "buffered" },
             format_size_setting(self.cache_bytes),
-        )
+        )?;
+        let Some(Lifetime { real_millis, requests }) = self.lifetime else { return Ok(()) };
+        let (real, own) = (
+            format_millis_setting(real_millis),
+            format_millis_setting(requests * 1000 / self.rate),
+        );
+        write!(f, " A lifetime of {real} lasts {own} here.")
     }
 }
 
@@ -199,7 +312,7 @@ mod tests {
     #[test]
     fn default_rate_falls_for_large_values_and_scans() {
         let rate = |op, size| {
-            let request = TraceRecord { micros: 0, key_id: 0, key_bytes: 24, size, op };
+            let request = TraceRecord { key_bytes: 24, size, op, ..TraceRecord::default() };
             choose_default_rate(std::iter::repeat(request), 1000)
         };
         assert_eq!(rate(TracedOp::Put, 100), MAX_DEFAULT_RATE);

@@ -1,8 +1,13 @@
 //! The configurations to compare, and their keyspace settings.
 
-use coronet_lsm::{CompactionPolicy, LastLevel, LevelShape, Options, TreePolicy};
-use coronet_net::text::format_size_setting;
+use clap::ValueEnum;
+use coronet_lsm::{CompactionPolicy, FifoPolicy, LastLevel, LevelShape, Options, TreePolicy};
+use coronet_net::text::{format_millis_setting, format_size_setting};
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
+
+use coronet_server::node::normalize_policy;
 
 use super::LabError;
 use super::args::GridArgs;
@@ -31,6 +36,11 @@ pub enum Strategy {
     /// This many sorted runs in every level.
     #[value(skip)]
     Runs(u32),
+    /// These two have their parameters in [`Configuration::policy`].
+    #[value(skip)]
+    Fifo,
+    #[value(skip)]
+    Given,
 }
 
 impl Strategy {
@@ -44,6 +54,8 @@ impl Strategy {
             Strategy::Bounded => "bounded".to_owned(),
             Strategy::Default => "default".to_owned(),
             Strategy::Runs(runs) => format!("{runs} runs per level"),
+            Strategy::Fifo => "fifo".to_owned(),
+            Strategy::Given => "given policies".to_owned(),
         }
     }
 
@@ -55,7 +67,9 @@ impl Strategy {
             Strategy::LazyLeveled => (tiered, LastLevel::Runs(1)),
             Strategy::Tiered => (tiered, LastLevel::Runs(tiered)),
             Strategy::Bounded => (tiered, LastLevel::Bounded),
-            Strategy::Default => (default_tree().levels[0].runs, default_tree().last),
+            Strategy::Default | Strategy::Fifo | Strategy::Given => {
+                (default_tree().levels[0].runs, default_tree().last)
+            }
             Strategy::Runs(runs) => (runs, LastLevel::Runs(runs)),
         }
     }
@@ -85,6 +99,9 @@ pub struct Configuration {
     pub strategy: Strategy,
     pub fanout: u32,
     pub tuning: Tuning,
+    /// As production would have it. The lab scales its sizes and times.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<String>,
 }
 
 /// The parameters besides the shape of the tree.
@@ -162,7 +179,25 @@ impl Configuration {
         }
         let mut parts = vec![format!("{} T={fanout}", strategy.name())];
         parts.extend(tuning.list_differences(base));
-        Configuration { name: parts.join(", "), strategy, fanout, tuning: tuning.clone() }
+        Configuration {
+            name: parts.join(", "),
+            strategy,
+            fanout,
+            tuning: tuning.clone(),
+            policy: None,
+        }
+    }
+
+    fn of_policy(text: &str, tuning: &Tuning, base: &Tuning) -> Configuration {
+        let strategy = if text.starts_with("fifo") { Strategy::Fifo } else { Strategy::Given };
+        let name = [vec![text.to_owned()], tuning.list_differences(base)].concat().join(", ");
+        Configuration {
+            name,
+            strategy,
+            fanout: 0,
+            tuning: tuning.clone(),
+            policy: Some(text.to_owned()),
+        }
     }
 
     fn of_new_keyspace(base: &Tuning) -> Configuration {
@@ -176,7 +211,7 @@ impl Configuration {
         };
         let name = Strategy::Default.name();
         let fanout = default_tree().levels[0].fanout;
-        Configuration { name, strategy: Strategy::Default, fanout, tuning }
+        Configuration { name, strategy: Strategy::Default, fanout, tuning, policy: None }
     }
 
     /// The default, with all but tiny values in blob files.
@@ -192,7 +227,14 @@ impl Configuration {
     }
 
     /// Levels have the same capacities under all other strategies, as theory assumes.
-    fn to_policy(&self) -> CompactionPolicy {
+    fn to_policy(&self, time_scale: f64) -> CompactionPolicy {
+        if let Some(Ok(policy)) = self.policy.as_deref().map(str::parse) {
+            return scale_policy(
+                policy,
+                self.tuning.memtable_bytes as f64 / FULL_SIZE_BYTES as f64,
+                time_scale,
+            );
+        }
         if self.strategy == Strategy::Default {
             let full = default_tree();
             let level1_bytes = full.level1_bytes / FULL_SIZE_BYTES * self.tuning.memtable_bytes;
@@ -210,9 +252,9 @@ impl Configuration {
         })
     }
 
-    pub fn to_settings(&self) -> Vec<(&'static str, String)> {
+    pub fn to_settings(&self, time_scale: f64) -> Vec<(&'static str, String)> {
         vec![
-            ("compaction", self.to_policy().to_string()),
+            ("compaction", self.to_policy(time_scale).to_string()),
             ("memtable", format_size_setting(self.tuning.memtable_bytes)),
             ("filter_bits", self.tuning.filter_bits.to_string()),
             ("compression", self.tuning.compression.clone()),
@@ -220,11 +262,11 @@ impl Configuration {
         ]
     }
 
-    pub fn format_command(&self, keyspace: &str) -> String {
+    pub fn format_command(&self, keyspace: &str, time_scale: f64) -> String {
         let flag = |(name, value): (&str, String)| {
             format!(" --{} {}", name.replace('_', "-"), quote_word(&value))
         };
-        let flags: String = self.to_settings().into_iter().map(flag).collect();
+        let flags: String = self.to_settings(time_scale).into_iter().map(flag).collect();
         format!("coronet keyspace set {}{flags}", quote_word(keyspace))
     }
 
@@ -241,20 +283,81 @@ impl Configuration {
     }
 }
 
+fn scale_policy(policy: CompactionPolicy, size_scale: f64, time_scale: f64) -> CompactionPolicy {
+    let size = |bytes: u64| (bytes as f64 * size_scale).ceil() as u64;
+    let time = |it: Duration| {
+        Duration::from_millis(((it.as_millis() as f64 * time_scale).round() as u64).max(1))
+    };
+    match policy {
+        CompactionPolicy::Tree(tree) => CompactionPolicy::Tree(TreePolicy {
+            level1_bytes: size(tree.level1_bytes),
+            table_bytes: size(tree.table_bytes),
+            ..tree
+        }),
+        CompactionPolicy::Fifo(FifoPolicy { ttl, max_bytes, window }) => {
+            CompactionPolicy::Fifo(FifoPolicy {
+                ttl: ttl.map(time),
+                max_bytes: max_bytes.map(size),
+                window: window.map(time),
+            })
+        }
+    }
+}
+
+fn format_fifo(lifetime_millis: u64) -> String {
+    format!("fifo(ttl={})", format_millis_setting(lifetime_millis))
+}
+
+/// Splits at the commas outside parentheses.
+fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    let mut is_inside = false;
+    let is_separator = move |c: char| {
+        is_inside = c == '(' || (is_inside && c != ')');
+        c == ',' && !is_inside
+    };
+    list.split(is_separator).map(str::trim)
+}
+
+/// A strategy of the lab, or the text of a policy.
+fn parse_strategy(
+    text: &str,
+    lifetime_millis: Option<u64>,
+) -> Result<(Strategy, Option<String>), String> {
+    if let Ok(strategy) = Strategy::from_str(text, true) {
+        return Ok((strategy, None));
+    }
+    let text = text.to_ascii_lowercase().replace("lazy-", "lazy_");
+    let no_lifetime = || {
+        format!("{text} needs values that expire: add --lifetime, or use a workload that has one")
+    };
+    let given = if text == "fifo" {
+        format_fifo(lifetime_millis.ok_or_else(no_lifetime)?)
+    } else {
+        text.clone()
+    };
+    let given = normalize_policy(&given);
+    match given.parse::<CompactionPolicy>()?.ttl() {
+        Some(_) if lifetime_millis.is_none() => Err(no_lifetime()),
+        _ => Ok((Strategy::Given, Some(given))),
+    }
+}
+
+/// `lifetime_millis` is that of the values in production.
 pub fn build_grid(
     args: &GridArgs,
     data_bytes: u64,
+    lifetime_millis: Option<u64>,
     is_quick: bool,
 ) -> Result<Vec<Configuration>, LabError> {
     let base = Tuning::base(data_bytes);
     if *args == GridArgs::default() {
-        Ok(build_preset(&base, is_quick))
+        Ok(build_preset(&base, lifetime_millis, is_quick))
     } else {
-        build_combinations(args, &base)
+        build_combinations(args, &base, lifetime_millis)
     }
 }
 
-fn build_preset(base: &Tuning, is_quick: bool) -> Vec<Configuration> {
+fn build_preset(base: &Tuning, lifetime_millis: Option<u64>, is_quick: bool) -> Vec<Configuration> {
     let fanouts: &[u32] = if is_quick { &[4, 8] } else { &[3, 4, 6, 8, 10] };
     let runs: &[u32] = if is_quick { &[3] } else { &[2, 3, 5] };
     let tuned: &[Strategy] = if is_quick { &[Strategy::LazyLeveled] } else { &Strategy::NAMED };
@@ -267,14 +370,27 @@ fn build_preset(base: &Tuning, is_quick: bool) -> Vec<Configuration> {
         grid.extend(tuned.iter().map(|&strategy| Configuration::new(strategy, 4, &tuning, base)));
     }
     grid.push(Configuration::with_values_apart(base));
+    if let Some(fifo) = lifetime_millis.map(format_fifo) {
+        let compressed = Tuning { compression: "lz4".to_owned(), ..base.clone() };
+        let tunings =
+            [base.clone(), compressed.clone(), Tuning { blob_threshold: 512, ..compressed }];
+        grid.extend(tunings.map(|tuning| Configuration::of_policy(&fifo, &tuning, base)));
+    }
     grid
 }
 
-fn build_combinations(args: &GridArgs, base: &Tuning) -> Result<Vec<Configuration>, LabError> {
-    let mut strategies = args.strategy.clone();
-    strategies.extend(args.runs.iter().copied().map(Strategy::Runs));
+fn build_combinations(
+    args: &GridArgs,
+    base: &Tuning,
+    lifetime_millis: Option<u64>,
+) -> Result<Vec<Configuration>, LabError> {
+    let texts = args.strategy.iter().flat_map(|list| split_list(list));
+    let strategies: Result<Vec<_>, _> =
+        texts.map(|text| parse_strategy(text, lifetime_millis)).collect();
+    let mut strategies = strategies.map_err(LabError::Strategy)?;
+    strategies.extend(args.runs.iter().map(|runs| (Strategy::Runs(*runs), None)));
     if strategies.is_empty() {
-        strategies.extend(Strategy::NAMED);
+        strategies.extend(Strategy::NAMED.map(|named| (named, None)));
     }
     let mut grid = vec![Configuration::new(Strategy::Leveled, 4, base, base)];
     vary_field(&mut grid, &args.memtable, |c| &mut c.tuning.memtable_bytes)?;
@@ -283,14 +399,19 @@ fn build_combinations(args: &GridArgs, base: &Tuning) -> Result<Vec<Configuratio
     vary_field(&mut grid, &args.compression, |c| &mut c.tuning.compression)?;
     vary_field(&mut grid, &args.blob_threshold, |c| &mut c.tuning.blob_threshold)?;
     vary_field(&mut grid, &args.fanout, |c| &mut c.fanout)?;
-    vary_field(&mut grid, &strategies, |c| &mut c.strategy)?;
+    let count = (grid.len() * strategies.len()) as u64;
+    LabError::check_limit("the number of configurations", count, MAX_CONFIGURATIONS)?;
     let mut named = Vec::new();
-    // The default has no parameters, so all its combinations are one.
-    for configuration in
-        grid.iter().map(|c| Configuration::new(c.strategy, c.fanout, &c.tuning, base))
-    {
-        if !named.contains(&configuration) {
-            named.push(configuration);
+    for Configuration { fanout, tuning, .. } in &grid {
+        for (strategy, policy) in &strategies {
+            let configuration = match policy {
+                Some(text) => Configuration::of_policy(text, tuning, base),
+                None => Configuration::new(*strategy, *fanout, tuning, base),
+            };
+            // The default and a given policy ignore some parameters.
+            if !named.contains(&configuration) {
+                named.push(configuration);
+            }
         }
     }
     Ok(named)
@@ -325,30 +446,54 @@ mod tests {
     #[test]
     fn settings_of_every_preset_parse_to_its_policy() {
         for data_bytes in [1, 32 << 20, 1 << 40] {
-            for configuration in build_grid(&GridArgs::default(), data_bytes, false).unwrap() {
-                assert_eq!(configuration.to_settings()[0].1.parse(), Ok(configuration.to_policy()));
+            for configuration in
+                build_grid(&GridArgs::default(), data_bytes, Some(60_000), false).unwrap()
+            {
+                assert_eq!(
+                    configuration.to_settings(0.3)[0].1.parse(),
+                    Ok(configuration.to_policy(0.3))
+                );
             }
         }
     }
 
     #[test]
     fn default_at_full_size_is_the_policy_of_a_new_keyspace() {
-        let strategy = vec![Strategy::Default];
+        let strategy = vec!["default".to_owned()];
         let args = GridArgs { strategy, fanout: vec![3, 5], ..Default::default() };
-        let [default] = &build_grid(&args, 20 << 20, true).unwrap()[..] else { panic!() };
-        assert_eq!(default.to_full_size().to_policy(), default_policy());
-        assert!(build_grid(&GridArgs::default(), 20 << 20, true).unwrap().contains(default));
+        let [default] = &build_grid(&args, 20 << 20, None, true).unwrap()[..] else { panic!() };
+        assert_eq!(default.to_full_size().to_policy(1.0), default_policy());
+        assert!(build_grid(&GridArgs::default(), 20 << 20, None, true).unwrap().contains(default));
     }
 
     #[test]
     fn presets_offer_values_apart_with_the_default_policy() {
         for is_quick in [false, true] {
-            let grid = build_grid(&GridArgs::default(), 20 << 20, is_quick).unwrap();
+            let grid = build_grid(&GridArgs::default(), 20 << 20, None, is_quick).unwrap();
             let apart = grid.iter().find(|it| it.name == "values apart").unwrap().to_full_size();
-            assert_eq!(apart.to_policy(), default_policy());
-            assert!(apart.format_command("a").ends_with("--blob-threshold 512"));
+            assert_eq!(apart.to_policy(1.0), default_policy());
+            assert!(apart.format_command("a", 1.0).ends_with("--blob-threshold 512"));
             assert_eq!(grid.iter().filter(|it| it.is_default()).count(), 1);
         }
+    }
+
+    #[test]
+    fn policy_with_parameters_is_scaled_for_the_lab_but_not_for_production() {
+        let strategy = vec!["FIFO, Tiered(fanout=6, level1=1.5GiB),bounded".to_owned()];
+        let args = GridArgs { strategy, ..Default::default() };
+        assert!(
+            build_grid(&args, 72 << 20, None, true).unwrap_err().to_string().contains("--lifetime")
+        );
+        let [fifo, tiered, _] = &build_grid(&args, 72 << 20, Some(3_600_000), true).unwrap()[..]
+        else {
+            panic!()
+        };
+        assert_eq!(fifo.to_policy(0.01).to_string(), "fifo(ttl=36s,window=3600ms)");
+        assert_eq!(fifo.to_full_size().to_policy(1.0).to_string(), "fifo(ttl=1h,window=6m)");
+        assert_eq!(
+            tiered.to_policy(1.0).to_string(),
+            "tiered(fanout=6,level0=4,level1=24MiB,table=1MiB)"
+        );
     }
 
     #[test]
@@ -357,10 +502,10 @@ mod tests {
         let args =
             GridArgs { runs: vec![2], fanout, filter_bits: vec![10, 5], ..Default::default() };
         let names: Vec<_> =
-            build_grid(&args, 1, false).unwrap().into_iter().map(|c| c.name).collect();
+            build_grid(&args, 1, None, false).unwrap().into_iter().map(|c| c.name).collect();
         let ends = ["4", "6", "4, 5 filter bits", "6, 5 filter bits"];
         assert_eq!(names, ends.map(|end| format!("2 runs per level T={end}")));
         let huge = GridArgs { runs: (1..50).collect(), fanout: (2..50).collect(), ..args };
-        assert!(build_grid(&huge, 1, false).is_err());
+        assert!(build_grid(&huge, 1, None, false).is_err());
     }
 }

@@ -38,13 +38,14 @@ pub fn run(
     experiment: &Experiment,
     source: &Source,
 ) -> Result<Figures, LabError> {
+    let settings = configuration.map(|it| it.to_settings(experiment.time_scale()));
     let generate = || {
         if let Some(cpu) = core_affinity::get_core_ids().and_then(|mut cpus| cpus.pop()) {
             core_affinity::set_for_current(cpu);
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(LabError::Generator)?.block_on(async {
-            let client = prepare_keyspace(target, configuration).await?;
+            let client = prepare_keyspace(target, settings).await?;
             tokio::select! {
                 figures = run_phases(&client, experiment, source) => figures,
                 () = wait_for_interrupt() => Err(LabError::Interrupted),
@@ -63,7 +64,7 @@ async fn wait_for_interrupt() {
 
 async fn prepare_keyspace(
     target: Target<'_>,
-    configuration: Option<&Configuration>,
+    settings: Option<Vec<(&str, String)>>,
 ) -> Result<Client, LabError> {
     let client =
         target.login.client_builder().connect(target.addr).await?.keyspace(target.keyspace);
@@ -76,7 +77,7 @@ async fn prepare_keyspace(
             return Err(LabError::ForeignKeys);
         }
     }
-    if let Some(settings) = configuration.map(Configuration::to_settings) {
+    if let Some(settings) = settings {
         let settings: Vec<_> = settings.iter().map(|(name, value)| (*name, &**value)).collect();
         client.alter_keyspace(target.keyspace, &settings).await?;
     }
@@ -90,10 +91,11 @@ async fn run_phases(
 ) -> Result<Figures, LabError> {
     let sender =
         Sender::new(client.clone(), experiment.is_durable, experiment.compressible_percent);
-    sender.send_requests(source.generate_initial_data(), Pace::Unlimited).await?;
+    let scale = |request| experiment.scale_lifetime(request);
+    sender.send_requests(source.generate_initial_data().map(scale), Pace::Unlimited).await?;
     wait_for_compaction(client).await?;
 
-    let requests = &mut source.stream_requests(experiment.seed);
+    let requests = &mut source.stream_requests(experiment.seed).map(scale);
     let pace = Pace::Rate(experiment.rate);
     sender.send_requests(requests.take(experiment.warmup_requests() as usize), pace).await?;
     let measured = requests.take(experiment.requests as usize);
@@ -159,6 +161,8 @@ async fn measure_steady_state(
         (Metric::Levels, after.runs.iter().rposition(|runs| *runs > 0.0).unwrap_or(0) as f64),
         (Metric::Turnover, compute_ratio(user_bytes, sender.live_bytes() as f64)),
         (Metric::Rate, sent.rate()),
+        (Metric::Misses, 100.0 * compute_ratio(sent.misses as f64, sent.reads as f64)),
+        (Metric::Losses, 100.0 * compute_ratio(sent.losses as f64, sent.reads as f64)),
         (Metric::Stalls, after.stall_millis - before.stall_millis),
     ];
     let latencies = Metric::PERCENTILES.map(|(metric, at)| (metric, sent.latency_millis(at)));

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::common::html::format_number;
 
 const MAX_BACKLOG_PERCENT: f64 = 15.0;
+const MAX_LOSS_PERCENT: f64 = 0.5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -46,6 +47,10 @@ pub enum Metric {
     /// Requests per second of the unpaced burst that follows the measured phase.
     Throughput,
     BurstStalls,
+    /// Percent of the reads that found no value.
+    Misses,
+    /// Percent of the reads that missed a value before the end of its lifetime.
+    Losses,
 }
 
 impl Metric {
@@ -93,6 +98,8 @@ impl Metric {
             Metric::Stalls => "stalls (ms)",
             Metric::Throughput => "burst requests/s",
             Metric::BurstStalls => "burst stalls (ms)",
+            Metric::Misses => "misses (%)",
+            Metric::Losses => "lost reads (%)",
         }
     }
 }
@@ -132,6 +139,16 @@ impl Figures {
     pub fn has_fallen_behind(&self, rate: u64) -> bool {
         self.get(Metric::Rate) < rate as f64 * 0.95
             || self.get(Metric::Backlog) > MAX_BACKLOG_PERCENT
+    }
+
+    /// Whether the configuration drops values that the workload still reads.
+    pub fn has_losses(&self) -> bool {
+        self.get(Metric::Losses) > MAX_LOSS_PERCENT
+    }
+
+    /// Whether the figures compare with those of other runs.
+    pub fn is_valid(&self, rate: u64) -> bool {
+        !self.has_fallen_behind(rate) && !self.has_losses()
     }
 }
 

@@ -16,6 +16,7 @@ mod check;
 mod error;
 mod experiment;
 pub(crate) mod grid;
+mod live_data;
 mod machine;
 mod measure;
 mod metric;
@@ -80,7 +81,8 @@ pub fn run(addr: &str, keyspace: &str, args: &LabArgs) -> Result<Verdict, LabErr
 
 fn run_grid(keyspace: &str, args: &RunArgs) -> Result<Verdict, LabError> {
     let (experiment, source) = Experiment::plan(&args.load, args.quick)?;
-    let grid = grid::build_grid(&args.grid, experiment.data_bytes, args.quick)?;
+    let lifetime = experiment.lifetime.map(|it| it.real_millis);
+    let grid = grid::build_grid(&args.grid, experiment.data_bytes, lifetime, args.quick)?;
     let machine = Machine::describe(&node::find_server()?)?;
     let dir = ResultsDir::lock(&args.out)?;
     let mut results = dir.resume_experiment(experiment, machine, args.load.rate.is_none())?;

@@ -85,16 +85,16 @@ impl Objective {
     }
 
     pub fn is_met(&self, row: &Row, rate: u64) -> bool {
-        !row.figures.has_fallen_behind(rate) && self.find_excesses(row).is_empty()
+        row.figures.is_valid(rate) && self.find_excesses(row).is_empty()
     }
 
-    /// `None` if all rows have fallen behind.
+    /// `None` if no row is valid.
     pub fn choose_row<'a>(&self, rows: &'a [Row], rate: u64) -> Option<Choice<'a>> {
         let excess = |row| self.find_excesses(row).iter().map(|(_, by)| by).product::<f64>();
         let goal = |row: &Row| row.figures.get(self.goal());
         let row = rows
             .iter()
-            .filter(|row| !row.figures.has_fallen_behind(rate))
+            .filter(|row| row.figures.is_valid(rate))
             .min_by(|a, b| excess(a).total_cmp(&excess(b)).then(goal(a).total_cmp(&goal(b))))?;
         let missed = self.find_excesses(row).into_iter().map(|(metric, _)| metric).collect();
         Some(Choice { row, missed })
@@ -146,6 +146,13 @@ mod tests {
     fn configuration_that_falls_behind_the_rate_is_not_chosen() {
         let mut rows = build_rows();
         rows[2].figures.0.insert(Metric::Rate, 80.0);
+        assert_eq!(choose_row(&rows, None), (Strategy::LazyLeveled, vec![]));
+    }
+
+    #[test]
+    fn configuration_whose_reads_miss_live_values_is_not_chosen() {
+        let mut rows = build_rows();
+        rows[2].figures.0.insert(Metric::Losses, 30.0);
         assert_eq!(choose_row(&rows, None), (Strategy::LazyLeveled, vec![]));
     }
 

@@ -61,8 +61,8 @@ impl Report<'_> {
         let rate = self.experiment().rate;
         let Some(Choice { row, missed }) = &self.choice else {
             return format!(
-                "No advice: at {rate} requests/s every configuration fell behind, so the figures \
-                 do not hold. Lower --rate, or use an idle machine; choose another --out."
+                "No advice: at {rate} requests/s every configuration fell behind or lost values, so the \
+                 figures do not hold. Lower --rate, or use an idle machine; choose another --out."
             );
         };
         let name = &row.configuration.name;
@@ -91,8 +91,9 @@ impl Report<'_> {
         };
         let factor = FULL_SIZE_BYTES as f64 / chosen.tuning.memtable_bytes as f64;
         let data_bytes = self.experiment().data_bytes;
-        let measured = chosen.format_command(self.keyspace);
-        if factor <= 1.0 {
+        let time_scale = self.experiment().time_scale();
+        let measured = chosen.format_command(self.keyspace, time_scale);
+        if factor <= 1.0 && chosen.format_command(self.keyspace, 1.0) == measured {
             let note =
                 format!("These sizes were measured with {} per core:", format_bytes(data_bytes));
             return (None, Some(Command { note, line: measured }));
@@ -102,7 +103,7 @@ impl Report<'_> {
             format_bytes((data_bytes as f64 * factor) as u64)
         );
         let production =
-            Command { note, line: chosen.to_full_size().format_command(self.keyspace) };
+            Command { note, line: chosen.to_full_size().format_command(self.keyspace, 1.0) };
         let note = format!(
             "Only on a test node, for `coronet lab check`: the measured sizes, which suit {}.",
             format_bytes(data_bytes)
@@ -118,6 +119,15 @@ impl Report<'_> {
             warnings.push(format!(
                 "{behind} of the configurations fell behind {rate} requests/s or had a backlog of \
                  compactions, so their figures do not hold and they are not recommended: lower --rate."
+            ));
+        }
+        for Row { configuration, figures } in
+            self.rows.iter().filter(|row| row.figures.has_losses())
+        {
+            warnings.push(format!(
+                "{} has dropped values that {} % of the reads needed, so it is not recommended.",
+                configuration.name,
+                figures.format(Metric::Losses)
             ));
         }
         let runs = self.rows.iter().flat_map(|row| self.results.runs_of(&row.configuration));
@@ -137,6 +147,10 @@ impl Report<'_> {
                  compaction: raise --requests if the workload has writes.",
                 figures.format(Metric::Turnover)
             ));
+        }
+        if figures.get(Metric::Misses) > 50.0 {
+            warnings
+                .push("Most reads found no value, so the latencies are those of misses.".into());
         }
         if configuration.tuning.compression != "none" {
             warnings
@@ -164,10 +178,10 @@ impl Report<'_> {
         lines
     }
 
-    /// The rows that have not fallen behind.
+    /// The rows that have neither fallen behind nor lost values.
     fn list_valid_rows(&self) -> Vec<Row> {
         let rate = self.experiment().rate;
-        self.rows.iter().filter(|row| !row.figures.has_fallen_behind(rate)).cloned().collect()
+        self.rows.iter().filter(|row| row.figures.is_valid(rate)).cloned().collect()
     }
 
     fn build_table(&self, metrics: &[Metric]) -> Table {
@@ -178,11 +192,12 @@ impl Report<'_> {
         let rate = self.experiment().rate;
         let valid = self.list_valid_rows();
         for row in self.rows {
-            let is_valid = !row.figures.has_fallen_behind(rate);
+            let is_valid = row.figures.is_valid(rate);
+            let fault = if row.figures.has_losses() { "loses data" } else { "behind" };
             let mut cells = vec![
                 row.configuration.name.clone(),
                 mark(is_valid && is_on_frontier(row, &valid, &Metric::AMPLIFICATIONS)),
-                if is_valid { mark(self.objective.is_met(row, rate)) } else { "behind".to_owned() },
+                if is_valid { mark(self.objective.is_met(row, rate)) } else { fault.to_owned() },
             ];
             cells.extend(metrics.iter().map(|metric| row.figures.format(*metric)));
             table.add_row(cells).highlight_if(self.choice.as_ref().is_some_and(|it| it.row == row));
@@ -191,7 +206,10 @@ impl Report<'_> {
     }
 
     fn add_recommendation(&self, page: &mut Page) {
-        page.add_callout(&self.format_verdict());
+        match self.choice.as_ref().is_some_and(|choice| choice.missed.is_empty()) {
+            true => page.add_result(&self.format_verdict()),
+            false => page.add_callout(&self.format_verdict()),
+        };
         if let Some(Choice { row, .. }) = &self.choice {
             page.add_figures(&Metric::HEADLINE.map(|it| (it.title(), row.figures.format(it))));
         }
@@ -205,17 +223,16 @@ impl Report<'_> {
         }
     }
 
-    fn add_frontier(&self, page: &mut Page) {
-        page.add_heading("The trade-off").add_paragraph(
+    fn add_charts(&self, page: &mut Page, valid: &[Row]) {
+        page.add_paragraph(
             "Lower left is better; T is the fanout. Dashed curves are theory, from T=2, where the \
              strategies meet. The gray line joins the best of each chart. In the tables, a \
              configuration is on the frontier if no other beats it in SSTable writes, sorted runs \
-             and space at once. The charts omit configurations that fell behind.",
+             and space at once. The charts omit configurations that fell behind or lost values.",
         );
         // Compression or more memory beat any strategy, and would hide how the strategies compare.
         let data_bytes = self.experiment().data_bytes;
-        let valid = self.list_valid_rows();
-        let mut shapes = valid.clone();
+        let mut shapes = valid.to_vec();
         shapes.retain(|Row { configuration, .. }| configuration.tuning == Tuning::base(data_bytes));
         if (2..valid.len()).contains(&shapes.len()) {
             for (name, metric) in [("reads", Metric::Reads), ("space", Metric::Space)] {
@@ -234,9 +251,20 @@ impl Report<'_> {
             ("Space against reads", [Metric::Reads, Metric::Space]),
             ("Tail latency against writes", [Metric::Writes, Metric::P99]),
         ] {
-            page.add_chart(&build_trade_off_chart(title, axes, &valid, data_bytes));
+            page.add_chart(&build_trade_off_chart(title, axes, valid, data_bytes));
         }
-        let details = [Metric::PeakSpace, Metric::Probes, Metric::DiskReads, Metric::Levels];
+    }
+
+    fn add_frontier(&self, page: &mut Page) {
+        page.add_heading("The trade-off");
+        let valid = self.list_valid_rows();
+        if valid.is_empty() {
+            page.add_paragraph("There are no charts, because no run is valid.");
+        } else {
+            self.add_charts(page, &valid);
+        }
+        let details =
+            [Metric::PeakSpace, Metric::Probes, Metric::DiskReads, Metric::Misses, Metric::Levels];
         page.add_table(&self.build_table(&[&Metric::AMPLIFICATIONS[..], &details].concat()));
         page.add_heading("Write amplification").add_paragraph(
             "Bytes written to the device per byte of keys and values, and their parts. Each commit \
@@ -263,13 +291,15 @@ impl Report<'_> {
              runs, lazy-leveled should lie between them in both, and tiered should need most space.",
         );
         for line in self.compare_with_theory() {
-            page.add_callout(&line);
+            page.add_paragraph(&line);
         }
         let mut header = vec!["configuration"];
         header.extend(Metric::AMPLIFICATIONS.iter().flat_map(|metric| [metric.title(), "theory"]));
         let mut table = Table::new(&header);
         let data_bytes = self.experiment().data_bytes as f64;
-        for Row { configuration, figures } in self.rows {
+        for Row { configuration, figures } in
+            self.rows.iter().filter(|row| row.configuration.policy.is_none())
+        {
             let memtables = data_bytes / configuration.tuning.memtable_bytes as f64;
             let model =
                 theory::predict_figures(configuration.strategy, configuration.fanout, memtables);
@@ -280,8 +310,8 @@ impl Report<'_> {
             "The model assumes uniform overwrites, a full last level, compactions that take no \
              time, and SSTables that hold exactly the keys and values. A real tree has more runs \
              and needs more space: runs wait for their compaction, entries have metadata, and with \
-             a whole number of levels the upper ones hold a larger share. Compression and blobs \
-             are not in the model.",
+             a whole number of levels the upper ones hold a larger share. Compression, blobs \
+             and lifetimes are not in the model.",
         );
     }
 

@@ -1,17 +1,21 @@
 //! Sends requests with synthetic keys and values, at given times or as fast as the node replies.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coronet_net::Durability;
 use coronet_net::client::{Client, ClientError, ListOptions, Position, RequestOptions};
 use coronet_net::codec::{Cursor, TraceRecord, TracedOp};
+use coronet_net::{Durability, ErrorCode};
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
+use coronet_ring::data_types::Mutation;
 use hdrhistogram::Histogram;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet};
 
 use super::LabError;
+use super::live_data::LiveData;
+use crate::bench::keys::build_pattern;
 use crate::bench::random::Random;
 
 /// Separates the lab's keys from the data of applications.
@@ -24,6 +28,8 @@ const BYTES_PER_PERMIT: u32 = 256 << 10;
 const VALUE_POOL_BYTES: usize = 4 << 20;
 /// Long enough for any write stall.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Stands for the removal of an expiry, which the library does not offer.
+const LASTING: Duration = Duration::from_hours(24 * 36_500);
 
 #[derive(Clone, Copy)]
 pub enum Pace {
@@ -52,6 +58,17 @@ pub struct SendSummary {
     pub elapsed: Duration,
     /// Size of the keys and values written.
     pub written_bytes: u64,
+    pub reads: u64,
+    /// Reads that have found no value.
+    pub misses: u64,
+    /// Misses of keys that should have had a value.
+    pub losses: u64,
+}
+
+struct Completion {
+    latency: Duration,
+    is_miss: bool,
+    is_live: bool,
 }
 
 impl SendSummary {
@@ -63,20 +80,22 @@ impl SendSummary {
         self.latencies.value_at_percentile(percentile) as f64 / 1e3
     }
 
-    fn record_latency(
+    fn record_completion(
         &mut self,
-        joined: Result<Result<Duration, ClientError>, JoinError>,
+        joined: Result<Result<Completion, ClientError>, JoinError>,
     ) -> Result<(), LabError> {
-        let latency = joined.map_err(|error| LabError::Generator(error.into()))??;
+        let Completion { latency, is_miss, is_live } =
+            joined.map_err(|error| LabError::Generator(error.into()))??;
+        self.misses += u64::from(is_miss);
+        self.losses += u64::from(is_miss && is_live);
         self.latencies.saturating_record(latency.as_micros() as u64);
         Ok(())
     }
 }
 
-/// Bytes of key and value of a PUT or DELETE.
-pub fn count_entry_bytes(request: &TraceRecord) -> u32 {
+pub fn count_key_bytes(request: &TraceRecord) -> u32 {
     let digits = request.key_id.checked_ilog10().unwrap_or(0) + 1;
-    request.key_bytes.max(KEY_PREFIX.len() as u32 + digits) + request.size
+    request.key_bytes.max(KEY_PREFIX.len() as u32 + digits)
 }
 
 fn make_key(request: &TraceRecord) -> Vec<u8> {
@@ -86,27 +105,26 @@ fn make_key(request: &TraceRecord) -> Vec<u8> {
 
 pub struct Sender {
     executor: Arc<Executor>,
-    /// Bytes of key and value by the number of the key; 0 if it has no value.
-    entry_sizes: RefCell<Vec<u32>>,
-    live_bytes: Cell<u64>,
+    created: Instant,
+    live_data: RefCell<LiveData>,
 }
 
 impl Sender {
     pub fn new(client: Client, is_durable: bool, compressible_percent: u8) -> Sender {
-        let mut values = vec![0; VALUE_POOL_BYTES];
-        Random::new(1).fill(&mut values);
-        for hundred in values.as_chunks_mut::<100>().0 {
-            hundred[..usize::from(compressible_percent.min(100))].fill(0);
-        }
+        let values = build_pattern(VALUE_POOL_BYTES, compressible_percent);
         let durability = if is_durable { Durability::Durable } else { Durability::Buffered };
         let options = RequestOptions::new().timeout(REQUEST_TIMEOUT).durability(durability);
         let executor = Arc::new(Executor { client, options, values });
-        Sender { executor, entry_sizes: RefCell::default(), live_bytes: Cell::new(0) }
+        Sender { executor, created: Instant::now(), live_data: RefCell::default() }
+    }
+
+    fn now_millis(&self) -> u32 {
+        u32::try_from(self.created.elapsed().as_millis()).unwrap_or(u32::MAX)
     }
 
     /// Size of the keys and values that exist after the requests sent so far.
     pub fn live_bytes(&self) -> u64 {
-        self.live_bytes.get()
+        self.live_data.borrow_mut().count_bytes(self.now_millis())
     }
 
     /// Returns after the last reply, or at the first request that fails.
@@ -117,7 +135,14 @@ impl Sender {
     ) -> Result<SendSummary, LabError> {
         let latencies = Histogram::new_with_max(3_600_000_000, 3)
             .map_err(|error| LabError::Generator(std::io::Error::other(error)))?;
-        let mut summary = SendSummary { latencies, elapsed: Duration::ZERO, written_bytes: 0 };
+        let mut summary = SendSummary {
+            latencies,
+            elapsed: Duration::ZERO,
+            written_bytes: 0,
+            reads: 0,
+            misses: 0,
+            losses: 0,
+        };
         let limit = match pace {
             Pace::Unlimited => CLOSED_LOOP_PERMITS,
             Pace::Rate(_) | Pace::Recorded(_) => OPEN_LOOP_PERMITS,
@@ -132,40 +157,26 @@ impl Sender {
             }
             let needed = (1 + request.size / BYTES_PER_PERMIT).min(limit);
             let permit = Arc::clone(&permits).acquire_many_owned(needed).await;
-            summary.written_bytes += self.count_write(&request);
+            let now = self.now_millis();
+            summary.written_bytes += self.live_data.borrow_mut().apply_request(&request, now);
+            summary.reads += u64::from(request.op == TracedOp::Get);
+            let is_live = self.live_data.borrow().is_surely_live(request.key_id, now);
             let executor = Arc::clone(&self.executor);
             tasks.spawn(async move {
                 let due = due.unwrap_or_else(Instant::now);
-                executor.execute_request(&request).await?;
+                let is_miss = !executor.execute_request(&request).await?;
                 drop(permit);
-                Ok(due.elapsed())
+                Ok(Completion { latency: due.elapsed(), is_miss, is_live })
             });
             while let Some(joined) = tasks.try_join_next() {
-                summary.record_latency(joined)?;
+                summary.record_completion(joined)?;
             }
         }
         while let Some(joined) = tasks.join_next().await {
-            summary.record_latency(joined)?;
+            summary.record_completion(joined)?;
         }
         summary.elapsed = started.elapsed();
         Ok(summary)
-    }
-
-    /// Returns the bytes that the request writes.
-    fn count_write(&self, request: &TraceRecord) -> u64 {
-        let live = match request.op {
-            TracedOp::Put => count_entry_bytes(request),
-            TracedOp::Delete => 0,
-            TracedOp::Get | TracedOp::List => return 0,
-        };
-        let mut sizes = self.entry_sizes.borrow_mut();
-        let key = request.key_id as usize;
-        if sizes.len() <= key {
-            sizes.resize(key + 1, 0);
-        }
-        self.live_bytes.set(self.live_bytes.get() + u64::from(live) - u64::from(sizes[key]));
-        sizes[key] = live;
-        count_entry_bytes(request).into()
     }
 }
 
@@ -185,16 +196,51 @@ struct Executor {
 }
 
 impl Executor {
-    async fn execute_request(&self, request: &TraceRecord) -> Result<(), ClientError> {
-        let Executor { client, options, .. } = self;
+    /// Returns false if a read finds no value.
+    async fn execute_request(&self, request: &TraceRecord) -> Result<bool, ClientError> {
         let key = make_key(request);
         match request.op {
-            TracedOp::Get => drop(client.get_with(&key, options).await?),
-            TracedOp::Put => drop(client.put_with(&key, &self.make_value(request), options).await?),
-            TracedOp::Delete => drop(client.delete_with(&key, options).await?),
+            TracedOp::Get => return Ok(self.client.get_with(&key, &self.options).await?.exists()),
             TracedOp::List => self.list_after(&key, request.size).await?,
+            TracedOp::Delete => drop(self.client.delete_with(&key, &self.options).await?),
+            _ => match self.write_key(&key, request).await {
+                // A trace does not tell which plain values are numbers.
+                Err(error) if error.code() == Some(ErrorCode::WrongType) => {}
+                written => written?,
+            },
         }
-        Ok(())
+        Ok(true)
+    }
+
+    async fn write_key(&self, key: &[u8], request: &TraceRecord) -> Result<(), ClientError> {
+        let (client, mut value) = (&self.client, self.make_value(request));
+        let options = &match request.lifetime_millis {
+            0 if request.op == TracedOp::Extend => self.options.clone().ttl(LASTING),
+            0 => self.options.clone(),
+            millis => self.options.clone().ttl(Duration::from_millis(millis)),
+        };
+        let field = request.field_id.to_string();
+        let mutate = async |mutation| client.mutate_with(key, &mutation, options).await.map(drop);
+        let (condition, action) = match request.op {
+            TracedOp::Increment => return mutate(Mutation::increment(1)).await,
+            TracedOp::RemoveField => return mutate(Mutation::remove_fields([field])).await,
+            TracedOp::SetField => {
+                value.truncate(value.len().saturating_sub(field.len()));
+                return mutate(Mutation::assign_fields([(field, value)])).await;
+            }
+            TracedOp::Extend => (Condition::Present, Action::Touch),
+            TracedOp::PutIfPresent => (Condition::Present, Action::Put(&value)),
+            TracedOp::PutIfAbsent => (Condition::Absent, Action::Put(&value)),
+            TracedOp::Script if value.is_empty() => {
+                return client.get_with(key, &self.options).await.map(drop);
+            }
+            TracedOp::Script => (Condition::Always, Action::Put(&value)),
+            _ => return client.put_with(key, &value, options).await.map(drop),
+        };
+        client
+            .send_conditional(key, ConditionalWrite::new(condition, action), &[], options)
+            .await
+            .map(drop)
     }
 
     fn make_value(&self, request: &TraceRecord) -> Vec<u8> {

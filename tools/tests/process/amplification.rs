@@ -139,6 +139,7 @@ fn all_reports_divide_by_keys_and_values() {
         100.0 * stats[dividend].as_f64().unwrap() / stats[divisor].as_f64().unwrap()
     };
     let write = divide("engine.device_bytes", "usage.client_bytes");
+    let prepared = divide("engine.wal_preallocated_bytes", "usage.client_bytes");
     let space = divide("engine.table_bytes", "usage.live_bytes");
     for group in ["engine", "keyspace.0"] {
         assert!(is_close(&stats[format!("{group}.write_amplification_percent")], write, 0.01));
@@ -149,7 +150,8 @@ fn all_reports_divide_by_keys_and_values() {
         let client = coronet_net::client::Client::connect(addr.as_str()).await.unwrap();
         (client.keyspace_storage().await.unwrap(), client.metrics().await.unwrap())
     });
-    assert!(is_close(&storage[0].write_amplification.unwrap().total.into(), write / 100.0, 0.2));
+    let shown = storage[0].write_amplification.unwrap().total;
+    assert!(is_close(&shown.into(), (write - prepared) / 100.0, 0.2));
     assert!(metrics.contains("\ncoronet_client_bytes_total 744000\n"), "{metrics}");
 }
 

@@ -186,3 +186,29 @@ fn mistakes_with_hosts_are_explained() {
     fs::write(hosts.dir.path().join("ssh"), greeting).unwrap();
     expect_failure(&addr, &format!("bench {}", hosts.options), 1, "has coronet 9.9.9");
 }
+
+#[test]
+fn logins_at_many_hosts_stay_below_the_limit_of_a_jump_host() {
+    const JUMP: &str = r#"
+dir=$(dirname "$0")
+shift $(($# - 2))
+mkdir "$dir/login-$1"
+sleep 0.2
+[ "$(ls "$dir" | grep -c login-)" -le 10 ] || exit 255
+rmdir "$dir/login-$1"
+exec /bin/sh -c "$2"
+"#;
+    let dir = tempfile::tempdir().unwrap();
+    let node = support::Server::start(&dir.path().join("data"));
+    let ssh = dir.path().join("ssh");
+    fs::write(&ssh, JUMP).unwrap();
+    let hosts = Vec::from_iter((1..=12).map(|n| format!("127.0.0.{n}"))).join(",");
+    let (ssh, program) = (ssh.display(), env!("CARGO_BIN_EXE_coronet"));
+    let options = format!("--hosts {hosts} --ssh sh\t{ssh} --remote-program {program}");
+    let report =
+        run_line(&node.addr, &format!("bench --json --connections 12 --requests 120 {options}"));
+    assert_eq!(
+        serde_json::from_str::<Value>(&report).unwrap()["hosts"].as_array().unwrap().len(),
+        12
+    );
+}

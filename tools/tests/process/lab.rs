@@ -1,12 +1,14 @@
 //! `coronet lab` and `coronet trace` with real nodes.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Output, Stdio};
 
 use coronet_net::client::blocking::Client;
 
-use crate::support::{Random, Server, build_command, expect_success, run_coronet};
+use crate::support::{
+    Random, Server, build_command, expect_success, find_free_addresses, run_coronet,
+};
 
 fn decode_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -103,6 +105,7 @@ fn lab_resumes_and_its_command_configures_a_live_node() {
     let text = decode_text(&behind.stdout);
     assert!(text.contains("No advice") && !text.contains("keyspace set"), "{text}");
     assert_eq!(behind.status.code(), Some(8));
+    assert!(!std::fs::read_to_string(dir.join("lab-results/lab.html")).unwrap().contains("<svg"));
     set_backlog(dir, 0.0);
     let lab = run_lab("", dir, &format!("{LAB} --filter-bits 1,2"));
     let first = lab.lines().find(|line| line.contains("coronet keyspace set")).unwrap();
@@ -133,4 +136,138 @@ fn lab_resumes_and_its_command_configures_a_live_node() {
     let before = count_probes();
     client.multi_get(&(0..1000).map(|n| format!("absent-{n}")).collect::<Vec<_>>());
     assert!(count_probes() - before > 100, "filters of 1 or 2 bits let many absent keys pass");
+}
+
+fn start_with_resp(dir: &Path) -> (Server, String) {
+    let [resp] = find_free_addresses();
+    (Server::start_with(&dir.join("data"), &[("CORONET_LISTEN_RESP", &resp)]), resp)
+}
+
+/// Sends inline commands whose replies have one line.
+fn send_commands(resp: &str, commands: impl IntoIterator<Item = String>) -> Vec<String> {
+    let mut stream = BufReader::new(std::net::TcpStream::connect(resp).unwrap());
+    let send = |command: String| {
+        stream.get_mut().write_all(format!("{command}\r\n").as_bytes()).unwrap();
+        let mut reply = String::new();
+        stream.read_line(&mut reply).unwrap();
+        assert!(reply.starts_with(['+', ':']), "{command}: {reply}");
+        reply
+    };
+    commands.into_iter().map(send).collect()
+}
+
+/// The keys with a prefix in a Redis database, those that expire, and the bytes of all values.
+fn measure_keys(addr: &str, resp: &str, database: u8, prefix: &str) -> [usize; 3] {
+    let client = Client::connect(addr).unwrap().keyspace(["default", "db1"][usize::from(database)]);
+    let keys: Vec<_> = client.list(prefix.as_bytes()).map(|entry| entry.unwrap().key).collect();
+    let commands = keys.iter().map(|key| format!("TTL {}", decode_text(key)));
+    let replies =
+        send_commands(resp, std::iter::once(format!("SELECT {database}")).chain(commands));
+    let values = keys.iter().flat_map(|key| client.get(key).unwrap().siblings);
+    let bytes = values.filter(|it| !it.tombstone).map(|it| it.value.len()).sum();
+    [keys.len(), replies[1..].iter().filter(|reply| !reply.starts_with(":-")).count(), bytes]
+}
+
+#[test]
+fn replay_stores_what_redis_clients_have_stored_before_and_during_the_recording() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let (server, resp) = start_with_resp(dir);
+    let (large, small) = ("x".repeat(3000), "x".repeat(200));
+    let for_keys = |commands: &[String]| {
+        send_commands(
+            &resp,
+            (0..10).flat_map(|n| commands.iter().map(move |it| it.replace('#', &n.to_string()))),
+        );
+    };
+    for_keys(&[format!("SET s# {large} EX 1800"), format!("HSET c# a {small} b {small}")]);
+    let recorded = record_trace(&server.addr, &dir.join("trace"), "60", || {
+        for_keys(&[
+            format!("EVAL return(redis.call('SET',KEYS[1],ARGV[1])) 1 e# {small}"),
+            "EXPIRE s# 1800".to_owned(),
+            format!("HSET c# b {small}"),
+            format!("HSET c# d {small}"),
+            "INCR n#".to_owned(),
+            format!("SET l# {small} NX PX 600000"),
+        ]);
+    });
+    for (kind, end) in [
+        ("EXTEND", "30m"),
+        ("SET FIELD", "201"),
+        ("INCREMENT", "0"),
+        ("PUT IF ABSENT", "10m"),
+        ("SCRIPT", "200"),
+    ] {
+        assert!(
+            recorded.lines().any(|it| it.starts_with(kind) && it.trim_end().ends_with(end)),
+            "{kind}: {recorded}"
+        );
+    }
+    expect_success(&server.addr, &["keyspace", "create", "db1"]);
+    assert!(
+        run_line(&server.addr, dir, "trace replay trace --keyspace db1 --load --speed 100")
+            .status
+            .success()
+    );
+    let [[keys, expiring, bytes], replayed] =
+        [0, 1].map(|db| measure_keys(&server.addr, &resp, db, ""));
+    assert_eq!([keys, expiring], replayed[..2]);
+    assert!(bytes.abs_diff(replayed[2]) < bytes / 20, "{bytes} and {replayed:?}");
+}
+
+#[test]
+fn bench_sends_each_preset_over_both_protocols() {
+    let dir = tempfile::tempdir().unwrap();
+    let (server, resp) = start_with_resp(dir.path());
+    std::fs::write(
+        dir.path().join("cas"),
+        "lifetime = '1h'\nmix = { conditional = 80, delete = 20 }",
+    )
+    .unwrap();
+    for (workload, op) in [
+        ("sessions", "extend"),
+        ("rate-limits", "increment"),
+        ("carts", "set_field"),
+        ("events", "put"),
+        ("cas", "conditional"),
+    ] {
+        for (name, target) in [("own", "--strict".to_owned()), ("resp", format!("--resp {resp}"))] {
+            let prefix = format!("{workload}-{name}:");
+            let line = format!(
+                "bench --json --load --check --keys 50 --requests 300 --connections 2 --depth 1 --workload {workload} --prefix {prefix} {target}"
+            );
+            let output = run_line(&server.addr, dir.path(), &line);
+            let report: serde_json::Value =
+                serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+            assert!(
+                report["errors"] == serde_json::json!({})
+                    && report[op]["count"].as_u64() > Some(30),
+                "{line}: {report}"
+            );
+            assert!(workload != "cas" || report[op]["missing"].as_u64() > Some(10), "{report}");
+            let [keys, expiring, _] = measure_keys(&server.addr, &resp, 0, &prefix);
+            assert!(keys > 0 && keys == expiring, "{line}: {expiring} of {keys} keys expire");
+        }
+    }
+}
+
+#[test]
+fn lab_recommends_fifo_for_events_with_their_real_lifetime() {
+    const LAB: &str =
+        "lab --workload events --keys 900 --rate 500 --strategy leveled(fanout=8,level0=2),fifo";
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    // One configuration at a time spares the confirming rounds.
+    run_lab("", dir, LAB.trim_end_matches(",fifo"));
+    run_lab("", dir, LAB);
+    set_backlog(dir, 0.0);
+    let lab = run_lab("", dir, LAB);
+    assert!(
+        lab.contains("A lifetime of 7d lasts 2s here") && lab.contains("use fifo(ttl=7d)"),
+        "{lab}"
+    );
+    assert!(
+        lab.contains("--compaction 'fifo(ttl=7d,") && lab.contains("--compaction 'fifo(ttl=2s,"),
+        "{lab}"
+    );
 }

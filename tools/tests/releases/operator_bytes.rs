@@ -66,15 +66,23 @@ fn report_has_fixed_bytes() {
 #[test]
 fn trace_has_fixed_bytes() {
     for (name, action) in
-        [("start", TraceAction::Start), ("read", TraceAction::Read), ("stop", TraceAction::Stop)]
+        [("start2", TraceAction::Start), ("read", TraceAction::Read), ("stop", TraceAction::Stop)]
     {
         pin_request(&format!("trace.{name}"), Request::Trace(TraceRequest { action, session: 9 }));
     }
-    let ops = [TracedOp::Get, TracedOp::Put, TracedOp::Delete, TracedOp::List];
-    let records = ops.map(|op| TraceRecord { micros: 5, key_id: 6, key_bytes: 7, size: 8, op });
+    let records = TracedOp::ALL.map(|op| TraceRecord {
+        micros: 5,
+        key_id: 6,
+        key_bytes: 7,
+        size: 8,
+        op,
+        lifetime_millis: 9,
+        field_id: 10,
+        is_stored: op == TracedOp::Put,
+    });
     let batch = TraceBatch { dropped: 9, records: records.into() };
     assert_eq!(
-        TraceBatch::decode(&pin_written("reply.trace", |into| batch.write(into))),
+        TraceBatch::decode(&pin_written("reply.trace2", |into| batch.write(into))),
         Ok(batch)
     );
 }

@@ -30,6 +30,8 @@ impl<'a> NodeUsage<'a> {
             clients.add(&core.store.clients);
         }
         let node = Usage::of_node(&stats, &clients);
+        // A new node fills its WAL with zeros once, whatever its keyspaces get.
+        let recurring = Usage { wal_bytes: stats.engine.wal_bytes, ..node };
         let unused = EngineStats::default();
         let describe = |(id, name): (&KeyspaceId, &'a String)| {
             let tree = coronet_lsm::KeyspaceId(id.0);
@@ -39,7 +41,7 @@ impl<'a> NodeUsage<'a> {
                 name,
                 policy: cores.iter().find_map(|core| core.store.policies.get(id)),
                 memtable_bytes: stats.memtable_bytes,
-                usage: Usage::of_keyspace(stats, bytes).with_share_of(&node),
+                usage: Usage::of_keyspace(stats, bytes).with_share_of(&recurring),
             }
         };
         NodeUsage { node, keyspaces: cluster.keyspaces.iter().map(describe).collect() }

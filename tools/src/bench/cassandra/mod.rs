@@ -106,7 +106,7 @@ impl Driver for CassandraDriver {
             }
             WireRequest::Put { value, .. } => (insert, &[key, value]),
             WireRequest::Delete => (delete, &[key]),
-            WireRequest::Scan { .. } => unreachable!("`RunArgs::check_support` refuses scans"),
+            _ => unreachable!("`RunArgs::check_support` refuses other requests"),
         };
         // `check_depth` keeps the ids in range.
         frame::encode_execute(&mut out.bytes, id as u16, statement, values);

@@ -96,7 +96,7 @@ impl Driver for EtcdDriver {
             WireRequest::Put { value, .. } if self.is_conditional => (Method::Txn, value),
             WireRequest::Put { value, .. } => (Method::Put, value),
             WireRequest::Delete => (Method::DeleteRange, &[][..]),
-            WireRequest::Scan { .. } => unreachable!("`RunArgs::build_job` refuses scans"),
+            _ => unreachable!("`RunArgs::check_support` refuses other requests"),
         };
         out.state.start_call(
             &mut out.bytes,

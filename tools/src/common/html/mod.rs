@@ -37,6 +37,11 @@ impl Page {
         self.push_html(&format!("<p class=\"callout\">{}</p>", escape_html(text)))
     }
 
+    /// A finding that is no warning.
+    pub fn add_result(&mut self, text: &str) -> &mut Page {
+        self.push_html(&format!("<p class=\"result\">{}</p>", escape_html(text)))
+    }
+
     /// Preserves whitespace, so that a command can be copied.
     pub fn add_code(&mut self, text: &str) -> &mut Page {
         self.push_html(&format!("<pre>{}</pre>", escape_html(text)))

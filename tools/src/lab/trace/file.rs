@@ -11,46 +11,75 @@ use coronet_net::limits::{MAX_LIST_PAGE_ENTRIES, MAX_VALUE_LIMIT_BYTES};
 use crate::lab::LabError;
 
 pub const MAX_RECORDS: u64 = 20_000_000;
-const MAGIC: &[u8] = b"CORTRC01";
-const MAX_FILE_BYTES: u64 = MAX_RECORDS * TraceRecord::BYTES as u64 + 20;
+const MAGIC: &[u8] = b"CORTRC02";
+/// Version 1 has only the fields of a record up to its operation.
+const FIRST_MAGIC: &[u8] = b"CORTRC01";
+const FIRST_RECORD_BYTES: usize = 25;
+const MAX_LIFETIME_MILLIS: u64 = 36_500 * 86_400_000;
+const MAX_FILE_BYTES: u64 = 2 * MAX_RECORDS * TraceRecord::BYTES as u64 + 20;
 const MAX_KEY_BYTES: u32 = 64 << 10;
-/// Value size of the initial data if a trace has no PUT.
-const DEFAULT_VALUE_BYTES: u32 = 1024;
 
 #[derive(Debug)]
 pub struct Trace {
     /// Never empty, and sorted by time, which starts at 0. Keys are numbered as they first appear.
     pub records: Vec<TraceRecord>,
+    /// The writes that store what the keys had before their first request, where that is known.
+    pub stored: Vec<TraceRecord>,
     pub dropped: u64,
     pub checksum: u32,
 }
 
-/// Orders the records, numbers their keys and limits their sizes to what a request can have.
-fn normalize_records(records: &mut [TraceRecord]) {
+/// Orders the requests, keeps the oldest `max_requests`, numbers their keys and fields, and limits
+/// their sizes to what a request can have. Returns them and the first stored value of each key.
+fn normalize_records(mut records: Vec<TraceRecord>, max_requests: usize) -> [Vec<TraceRecord>; 2] {
     records.sort_by_key(|record| record.micros);
+    let mut stored: Vec<_> = records.extract_if(.., |record| record.is_stored).collect();
+    records.truncate(max_requests);
     let start = records.first().map_or(0, |first| first.micros);
-    let mut numbers = HashMap::new();
-    for record in records {
-        let next = numbers.len() as u64;
-        record.key_id = *numbers.entry(record.key_id).or_insert(next);
+    let mut keys = HashMap::new();
+    for record in &mut records {
+        let next = keys.len() as u64;
+        record.key_id = *keys.entry(record.key_id).or_insert(next);
         record.micros -= start;
+    }
+    let mut first_lookups = vec![None; keys.len()];
+    stored.retain_mut(|record| {
+        let Some(&key) = keys.get(&record.key_id) else { return false };
+        let micros = std::mem::take(&mut record.micros);
+        record.key_id = key;
+        *first_lookups[key as usize].get_or_insert(micros) == micros
+    });
+    let mut fields = HashMap::from([(0, 0)]);
+    for record in records.iter_mut().chain(&mut stored) {
+        let next = fields.len() as u32;
+        record.field_id = *fields.entry(record.field_id).or_insert(next);
         record.key_bytes = record.key_bytes.min(MAX_KEY_BYTES);
+        record.lifetime_millis = record.lifetime_millis.min(MAX_LIFETIME_MILLIS);
         record.size = record.size.min(match record.op {
-            TracedOp::Put => MAX_VALUE_LIMIT_BYTES,
             TracedOp::List => MAX_LIST_PAGE_ENTRIES,
-            TracedOp::Get | TracedOp::Delete => 0,
+            op if op.has_value() || op == TracedOp::SetField => MAX_VALUE_LIMIT_BYTES,
+            _ => 0,
         });
     }
+    [records, stored]
 }
 
-/// Encodes only the oldest `max_records` records.
-pub fn encode(mut batch: TraceBatch, max_records: usize) -> Vec<u8> {
-    normalize_records(&mut batch.records);
-    batch.records.truncate(max_records);
+/// Encodes only the oldest `max_requests` requests.
+pub fn encode(batch: TraceBatch, max_requests: usize) -> Vec<u8> {
+    let mut records = normalize_records(batch.records, max_requests).concat();
+    records.truncate(2 * MAX_RECORDS as usize);
     let mut bytes = MAGIC.to_vec();
-    batch.write(&mut bytes);
+    TraceBatch { records, ..batch }.write(&mut bytes);
     bytes.extend(coronet_crc::crc32c(&bytes[MAGIC.len()..]).to_le_bytes());
     bytes
+}
+
+/// Gives the records of version 1 the fields that they lack.
+fn widen_records(body: &[u8]) -> Vec<u8> {
+    let (dropped, records) = body.split_at(body.len().min(8));
+    let padding = &[0; TraceRecord::BYTES - FIRST_RECORD_BYTES];
+    let records = records.chunks(FIRST_RECORD_BYTES).flat_map(|record| [record, padding]);
+    std::iter::once(dropped).chain(records).flatten().copied().collect()
 }
 
 fn describe_damage(cause: impl std::fmt::Display) -> String {
@@ -61,8 +90,8 @@ fn describe_damage(cause: impl std::fmt::Display) -> String {
 fn describe_other_magic(bytes: &[u8]) -> String {
     let digits = bytes.strip_prefix(b"CORTRC").and_then(|rest| str::from_utf8(rest.get(..2)?).ok());
     match digits.and_then(|digits| digits.parse::<u8>().ok()) {
-        Some(found @ 2..) => format!(
-            "it has format version {found}, this release reads version 1; a newer release wrote \
+        Some(found @ 3..) => format!(
+            "it has format version {found}, this release reads 1 and 2; a newer release wrote \
              it: upgrade coronet"
         ),
         _ => "it is not a file of `coronet trace record`; record one".to_owned(),
@@ -79,7 +108,8 @@ impl Trace {
     }
 
     fn decode(bytes: &[u8]) -> Result<Trace, String> {
-        let rest = bytes.strip_prefix(MAGIC).ok_or_else(|| describe_other_magic(bytes))?;
+        let rest = bytes.strip_prefix(MAGIC).or(bytes.strip_prefix(FIRST_MAGIC));
+        let rest = rest.ok_or_else(|| describe_other_magic(bytes))?;
         let (body, stored) = rest
             .split_last_chunk()
             .ok_or_else(|| describe_damage(format_args!("only {} bytes", bytes.len())))?;
@@ -90,50 +120,45 @@ impl Trace {
                 "checksum {checksum:08x}, expected {stored:08x}"
             )));
         }
-        let mut batch = TraceBatch::decode(body).map_err(describe_damage)?;
-        if batch.records.is_empty() {
+        let widened = bytes.starts_with(FIRST_MAGIC).then(|| widen_records(body));
+        let batch =
+            TraceBatch::decode(widened.as_deref().unwrap_or(body)).map_err(describe_damage)?;
+        // Another program may have written the file.
+        let [records, stored] = normalize_records(batch.records, usize::MAX);
+        if records.is_empty() {
             return Err(
                 "it has no requests; record while clients use the node and the keyspace".into()
             );
         }
-        // Another program may have written the file.
-        normalize_records(&mut batch.records);
-        Ok(Trace { records: batch.records, dropped: batch.dropped, checksum })
-    }
-
-    /// The last PUT of each key. Keys without one get the sizes of the trace's PUTs in turn.
-    pub fn generate_initial_data(&self) -> Vec<TraceRecord> {
-        let puts = self.records.iter().filter(|record| record.op == TracedOp::Put);
-        let sizes: Vec<u32> = puts.map(|put| put.size).collect();
-        let mut sizes = sizes.iter().copied().cycle();
-        let mut by_key: Vec<Option<TraceRecord>> = Vec::new();
-        for record in self.records.iter().filter(|record| record.op != TracedOp::List) {
-            let key = record.key_id as usize;
-            by_key.resize(by_key.len().max(key + 1), None);
-            if record.op == TracedOp::Put {
-                by_key[key] = Some(*record);
-            } else if by_key[key].is_none() {
-                let size = sizes.next().unwrap_or(DEFAULT_VALUE_BYTES);
-                by_key[key] = Some(TraceRecord { op: TracedOp::Put, size, ..*record });
-            }
-        }
-        by_key.into_iter().flatten().collect()
+        Ok(Trace { records, stored, dropped: batch.dropped, checksum })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixed_bytes::pin_bytes;
+    use crate::fixed_bytes::{pin_bytes, read_pinned_bytes};
 
     fn encode_example() -> Vec<u8> {
-        let record =
-            |micros, key_id, op, size| TraceRecord { micros, key_id, key_bytes: 9, size, op };
+        let record = |micros, key_id, op, size| TraceRecord {
+            micros,
+            key_id,
+            key_bytes: 9,
+            size,
+            op,
+            ..TraceRecord::default()
+        };
         let records = vec![
             record(30, u64::MAX, TracedOp::Put, 70),
             record(10, u64::MAX, TracedOp::Get, 0),
             record(40, 5, TracedOp::Get, 0),
             record(20, 77, TracedOp::Delete, 0),
+            TraceRecord {
+                is_stored: true,
+                lifetime_millis: 9,
+                ..record(11, u64::MAX, TracedOp::Put, 50)
+            },
+            TraceRecord { is_stored: true, ..record(31, u64::MAX, TracedOp::Put, 60) },
         ];
         encode(TraceBatch { dropped: 2, records }, 3)
     }
@@ -147,7 +172,7 @@ mod tests {
         assert_eq!(trace.dropped, 2);
         let data: Vec<_> =
             trace.generate_initial_data().iter().map(|put| (put.key_id, put.size)).collect();
-        assert_eq!(data, [(0, 70), (1, 70)]);
+        assert_eq!(data, [(0, 50), (1, 50)]);
     }
 
     #[test]
@@ -163,14 +188,20 @@ mod tests {
 
     #[test]
     fn newer_version_is_told_from_a_foreign_file() {
-        assert!(Trace::decode(b"CORTRC02").unwrap_err().contains("a newer release"));
+        assert!(Trace::decode(b"CORTRC03").unwrap_err().contains("a newer release"));
         assert!(Trace::decode(b"CORTRCxy").unwrap_err().contains("not a file of"));
+    }
+
+    #[test]
+    fn file_of_version_1_is_read() {
+        let old = Trace::decode(&read_pinned_bytes("trace_file")).unwrap();
+        assert_eq!(old.records, Trace::decode(&encode_example()).unwrap().records);
     }
 
     #[test]
     fn file_has_fixed_bytes() {
         assert_eq!(
-            Trace::decode(&pin_bytes("trace_file", &encode_example())).unwrap().records.len(),
+            Trace::decode(&pin_bytes("trace_file2", &encode_example())).unwrap().records.len(),
             3
         );
     }

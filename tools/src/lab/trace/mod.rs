@@ -1,6 +1,6 @@
 //! `coronet trace`: records the requests of a running node, describes them, and replays them.
 //!
-//! Each data core buffers time, operation, sizes and a hash of the key of the requests it receives;
+//! Each data core buffers time, kind, sizes, lifetime and a hash of the key of the requests it receives;
 //! `record` drains the buffers, orders the records by time and replaces each hash by a number. The
 //! `file` therefore shows which requests had the same key, and nothing else of keys or values. A
 //! replay generates keys and values of the recorded sizes. A trace is held in memory, so it has at
@@ -8,6 +8,7 @@
 
 mod file;
 mod record;
+mod replay;
 mod summary;
 
 pub(super) use file::Trace;
@@ -40,7 +41,7 @@ pub struct RecordArgs {
     /// Stop after this time.
     #[arg(long, default_value_t = 60.0, value_parser = parse_period)]
     seconds: f64,
-    /// Stop after this many requests; each takes 25 bytes.
+    /// Stop after this many requests; each takes 38 bytes.
     #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u64).range(1..=file::MAX_RECORDS))]
     requests: u64,
 }
@@ -51,7 +52,7 @@ pub struct ReplayArgs {
     /// Send this many times faster than recorded.
     #[arg(long, value_name = "FACTOR", default_value_t = 1.0, value_parser = parse_positive)]
     speed: f64,
-    /// Store every key of the trace first, so that reads find values.
+    /// First store what the keys had when the recording began.
     #[arg(long)]
     load: bool,
     /// Acknowledge writes after their sync, not from memory.

@@ -16,7 +16,7 @@ use super::{RecordArgs, file};
 use crate::common::interrupt;
 use crate::lab::LabError;
 
-/// The buffer of a core lasts for 65 ms at a million requests per second.
+/// The buffer of a core lasts for 25 ms at a million requests per second.
 const READ_INTERVAL: Duration = Duration::from_millis(10);
 /// A read that returns at least 1,000 records is repeated without a pause.
 const MIN_BUSY_RECORDS: usize = 1_000;
@@ -35,13 +35,17 @@ pub async fn record_trace(client: &Client, args: &RecordArgs) -> Result<(), LabE
     interrupt::defer_signals();
     eprintln!("recording for {} s, {max_records} requests or until ctrl-c", args.seconds);
     let started = Instant::now();
-    while all.records.len() < max_records
+    let (mut requests, mut counted) = (0, 0);
+    while requests < max_records
+        && counted < 2 * file::MAX_RECORDS as usize
         && started.elapsed().as_secs_f64() < args.seconds
         && !interrupt::is_requested()
     {
         if send_to_cores(client, request(TraceAction::Read), &mut all).await? < MIN_BUSY_RECORDS {
             tokio::time::sleep(READ_INTERVAL).await;
         }
+        requests += all.records[counted..].iter().filter(|record| !record.is_stored).count();
+        counted = all.records.len();
     }
     send_to_cores(client, request(TraceAction::Stop), &mut all).await?;
 

@@ -60,7 +60,7 @@ impl<E: NodeEnv> Requests<E> {
         self.admit_request(request, reply)?;
         let keyspace =
             self.store.keyspaces().require_keyspace(request.header.effective_keyspace())?;
-        self.tracer.observe_request(request, reply);
+        self.tracer.observe_request(request, &keyspace, reply);
         if self.hold_write(request, &keyspace, reply)? {
             return Ok(ReplyState::Pending);
         }

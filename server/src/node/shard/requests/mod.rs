@@ -66,7 +66,7 @@ pub(super) struct Requests<E: NodeEnv> {
     lists: Rc<Lists<E>>,
     watches: Watches<E>,
     checkpoint_files: Rc<CheckpointFiles<E>>,
-    tracer: Tracer,
+    tracer: Rc<Tracer<E>>,
 }
 
 impl<E: NodeEnv> Requests<E> {
@@ -87,7 +87,7 @@ impl<E: NodeEnv> Requests<E> {
             lists: Rc::new(Lists::new(context, store.engine(), connections, &router)),
             watches: Watches::new(context, store, &router, &reads),
             checkpoint_files: Rc::new(CheckpointFiles::new(context, store, connections)),
-            tracer: Tracer::default(),
+            tracer: Rc::new(Tracer::new(context, store)),
             backlog: Backlog::new(context.limits()),
             router,
             reads,

@@ -1,69 +1,178 @@
-//! TRACE: a bounded buffer of the requests that this core receives, which a client drains.
+//! TRACE: records the requests that this core receives, and what the keys that it owns had before.
 
-use std::cell::RefCell;
-use std::collections::VecDeque;
+mod kinds;
+mod recording;
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm::env::Nanos;
-use coronet_net::codec::{Request, TraceAction, TraceBatch, TraceRecord, TraceRequest, TracedOp};
+use coronet_lsm::CachedRead;
+use coronet_lsm::env::TaskClass;
+use coronet_net::codec::{Request, TraceRecord, TraceRequest, TracedOp};
 use coronet_net::{ErrorCode, FrameWriter, Status};
-use coronet_ring::KeyspaceId;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use coronet_ring::{Expiry, Hlc, Subpartition, key_hash};
 
-use crate::node::PendingReply;
+use crate::node::shard::context::Context;
+use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
+use crate::node::shard::store::{OpenKeyspace, Store};
+use crate::node::{NodeEnv, PendingReply};
+use kinds::Kinds;
+use recording::Recording;
 
-/// Limits the buffer to 2 MiB; requests that do not fit are only counted.
-const MAX_BUFFERED_RECORDS: usize = 1 << 16;
-/// 2,500 records fit 64 KiB, the lowest reply limit that a node can have.
-const MAX_REPLY_RECORDS: usize = 2_500;
-/// A recording ends if its client does not read it for 10 s.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Beyond so many unfinished lookups, the value of a key stays unknown.
+const MAX_LOOKUPS: usize = 1024;
+/// How long after a script its key is read.
+const SCRIPT_TIME: Duration = Duration::from_millis(20);
 
-#[derive(Default)]
-pub(super) struct Tracer(RefCell<Option<Box<Recording>>>);
-
-struct Recording {
-    session: u64,
-    keyspace: KeyspaceId,
-    started_at: Nanos,
-    read_at: Nanos,
-    records: VecDeque<TraceRecord>,
-    dropped: u64,
+pub(super) struct Tracer<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    store: Rc<Store<E>>,
+    recording: RefCell<Option<Box<Recording>>>,
+    lookups: Cell<usize>,
 }
 
-impl Tracer {
-    /// A forwarded request was recorded by the core that received it.
+impl<E: NodeEnv> Tracer<E> {
+    pub(super) fn new(context: &Rc<Context<E>>, store: &Rc<Store<E>>) -> Self {
+        let (context, store) = (Rc::clone(context), Rc::clone(store));
+        Tracer { context, store, recording: RefCell::default(), lookups: Cell::new(0) }
+    }
+
     #[inline]
-    pub(super) fn observe_request(&self, request: &DecodedRequest<'_>, reply: &PendingReply) {
-        if self.0.borrow().is_some() && !reply.is_forwarded {
-            self.record_request(&request.body, request.header.keyspace, request.now);
+    pub(super) fn observe_request(
+        self: &Rc<Self>,
+        request: &DecodedRequest<'_>,
+        keyspace: &Rc<OpenKeyspace<E>>,
+        reply: &PendingReply,
+    ) {
+        if self.recording.borrow().is_some() {
+            self.record_request(request, keyspace, reply.is_forwarded);
         }
     }
 
+    fn find_recording(&self, keyspace: &OpenKeyspace<E>) -> Option<RefMut<'_, Recording>> {
+        let mut slot = self.recording.borrow_mut();
+        slot.take_if(|recording| recording.is_abandoned(self.context.env().now()));
+        RefMut::filter_map(slot, |slot| slot.as_deref_mut().filter(|it| it.keyspace == keyspace.id))
+            .ok()
+    }
+
+    /// A forwarded request was recorded by the core that received it, unless it is a script.
     #[cold]
-    fn record_request(&self, request: &Request<'_>, keyspace: KeyspaceId, now: Nanos) {
-        let mut slot = self.0.borrow_mut();
-        slot.take_if(|recording| recording.is_abandoned(now));
-        let Some(recording) = slot.as_mut().filter(|recording| recording.keyspace == keyspace)
-        else {
-            return;
-        };
-        let mut push = |op, key: &[u8], size| recording.push(op, key, size, now);
-        match request {
-            Request::Get { key } => push(TracedOp::Get, key, 0),
-            Request::MultiGet(keys) => keys.iter().for_each(|key| push(TracedOp::Get, key, 0)),
-            // A frame is shorter than 4 GiB.
-            Request::Put(put) | Request::Mutate(put) => {
-                push(TracedOp::Put, put.key, put.value.len() as u32)
+    fn record_request(
+        self: &Rc<Self>,
+        request: &DecodedRequest<'_>,
+        keyspace: &Rc<OpenKeyspace<E>>,
+        is_forwarded: bool,
+    ) {
+        let Some(seed) = self.find_recording(keyspace).map(|it| it.session) else { return };
+        let record = |key: &[u8], kinds: &[TraceRecord]| {
+            let Some(mut recording) = self.find_recording(keyspace) else { return };
+            let start = recording.start_record(key, request.now);
+            let is_script = kinds.iter().any(|kind| kind.op == TracedOp::Script);
+            for kind in kinds.iter().filter(|_| !is_forwarded && !is_script) {
+                recording.push(&start, *kind);
             }
-            Request::Delete(delete) => push(TracedOp::Delete, delete.key, 0),
+            let hash = key_hash(key);
+            let partition = self.context.partition_map().partition_of_hash(hash);
+            if self.context.partition_map().core_of(partition) != self.context.me()
+                || matches!(request.body, Request::List(_))
+            {
+                return;
+            }
+            let is_new = recording.try_remember(start.key_id);
+            drop(recording);
+            let leaf = Subpartition::of_hash(partition, hash);
+            let can_look_up = self.context.is_replica(leaf, keyspace.replication())
+                && self.lookups.get() < MAX_LOOKUPS;
+            let mut engine_key = Vec::new();
+            write_engine_key(partition, key, &mut engine_key);
+            if is_new && can_look_up {
+                self.look_up(
+                    keyspace,
+                    engine_key.clone(),
+                    TraceRecord { is_stored: true, ..start },
+                );
+            }
+            match (is_script, can_look_up) {
+                (true, true) => self.look_up(keyspace, engine_key, start),
+                (true, false) => self.record_value(keyspace, &start, None),
+                (false, _) => {}
+            }
+        };
+        let get = &[TraceRecord::default()];
+        match &request.body {
+            Request::Get { key } => record(key, get),
+            Request::MultiGet(keys) => keys.iter().for_each(|key| record(key, get)),
             Request::List(list) => {
+                let size = list.page_limit.saturating_mul(list.credit.into());
                 let start = if list.cursor.is_empty() { list.prefix } else { list.cursor };
-                push(TracedOp::List, start, list.page_limit.saturating_mul(list.credit.into()));
+                record(start, &[TraceRecord { op: TracedOp::List, size, ..get[0] }]);
+            }
+            Request::Put(put) | Request::Mutate(put) => {
+                record(put.key, &self.describe_write(request, keyspace, seed));
+            }
+            Request::Delete(delete) => {
+                record(delete.key, &self.describe_write(request, keyspace, seed))
             }
             _ => {}
+        }
+    }
+
+    fn describe_write(
+        &self,
+        request: &DecodedRequest<'_>,
+        keyspace: &OpenKeyspace<E>,
+        seed: u64,
+    ) -> Vec<TraceRecord> {
+        let now = self.store.engine().wall_micros();
+        let mut kinds = Kinds::new(now / 1000, seed);
+        let default = Expiry::after(Hlc::from_micros(now), keyspace.settings.ttl);
+        kinds.add_write(request.header, &request.body, default);
+        kinds.records
+    }
+
+    /// Records the value before the request if `start` is stored, and else the one after its script.
+    fn look_up(
+        self: &Rc<Self>,
+        keyspace: &Rc<OpenKeyspace<E>>,
+        engine_key: Vec<u8>,
+        start: TraceRecord,
+    ) {
+        let record = |stored: Option<&[u8]>| self.record_value(keyspace, &start, stored);
+        let read_cached = || keyspace.tree.get_latest_cached(&engine_key, record);
+        if start.is_stored
+            && matches!(keyspace.tree.repeat_reads(read_cached), Ok(CachedRead::Done(())))
+        {
+            return;
+        }
+        self.lookups.update(|count| count + 1);
+        let (tracer, keyspace) = (Rc::clone(self), Rc::clone(keyspace));
+        self.context.env().spawn(TaskClass::Foreground, async move {
+            if !start.is_stored {
+                tracer.context.env().sleep(SCRIPT_TIME).await;
+            }
+            if let Ok(stored) = keyspace.tree.get(&engine_key).await {
+                tracer.record_value(&keyspace, &start, stored.as_deref());
+            }
+            tracer.lookups.update(|count| count - 1);
+        });
+    }
+
+    fn record_value(&self, keyspace: &OpenKeyspace<E>, start: &TraceRecord, stored: Option<&[u8]>) {
+        let Some(mut recording) = self.find_recording(keyspace) else { return };
+        let mut kinds = Kinds::new(self.store.engine().wall_micros() / 1000, recording.session);
+        kinds.add_stored(stored, keyspace.conflicts);
+        if start.is_stored {
+            kinds.records.into_iter().for_each(|kind| recording.push(start, kind));
+        } else if let Some(first) = kinds.records.first() {
+            let bytes =
+                |kind: &TraceRecord| if kind.op == TracedOp::Increment { 8 } else { kind.size };
+            let size = kinds.records.iter().map(bytes).fold(0, u32::saturating_add);
+            recording
+                .push(start, TraceRecord { op: TracedOp::Script, size, field_id: 0, ..*first });
         }
     }
 
@@ -74,104 +183,12 @@ impl Tracer {
         reply: &PendingReply,
         out: &mut Vec<u8>,
     ) -> Result<ReplyState, RequestError> {
-        let batch = self.execute_action(trace, request.header.keyspace, request.now);
+        let slot = &mut self.recording.borrow_mut();
+        let batch = recording::execute_action(slot, trace, request.header.keyspace, request.now);
         let batch = batch.map_err(|text| RequestError::new(ErrorCode::InvalidArgument, text))?;
         let mut frame = FrameWriter::reply(out, &reply.build_header(Status::Ok));
         batch.write(frame.body());
         frame.finish();
         Ok(ReplyState::Written)
-    }
-
-    fn execute_action(
-        &self,
-        trace: TraceRequest,
-        keyspace: KeyspaceId,
-        now: Nanos,
-    ) -> Result<TraceBatch, &'static str> {
-        let mut slot = self.0.borrow_mut();
-        slot.take_if(|recording| recording.is_abandoned(now));
-        if slot.is_none() && trace.action == TraceAction::Start {
-            *slot = Some(Box::new(Recording::new(trace.session, keyspace, now)));
-        }
-        let Some(recording) = slot.as_mut() else {
-            return Err("the recording was stopped, or not read for 10 s: start a new one");
-        };
-        if recording.session != trace.session {
-            return Err("another client records a trace: retry 10 s after it has ended");
-        }
-        let mut batch = recording.take_oldest(now);
-        if trace.action == TraceAction::Stop {
-            batch.dropped += recording.records.len() as u64;
-            *slot = None;
-        }
-        Ok(batch)
-    }
-}
-
-impl Recording {
-    fn new(session: u64, keyspace: KeyspaceId, now: Nanos) -> Self {
-        let records = VecDeque::new();
-        Recording { session, keyspace, started_at: now, read_at: now, records, dropped: 0 }
-    }
-
-    fn is_abandoned(&self, now: Nanos) -> bool {
-        now.since(self.read_at) > READ_TIMEOUT
-    }
-
-    fn push(&mut self, op: TracedOp, key: &[u8], size: u32, now: Nanos) {
-        if self.records.len() >= MAX_BUFFERED_RECORDS {
-            self.dropped += 1;
-            return;
-        }
-        self.records.push_back(TraceRecord {
-            micros: now.since(self.started_at).as_micros() as u64,
-            key_id: xxh3_64_with_seed(key, self.session),
-            key_bytes: key.len() as u32,
-            size,
-            op,
-        });
-    }
-
-    fn take_oldest(&mut self, now: Nanos) -> TraceBatch {
-        self.read_at = now;
-        let count = self.records.len().min(MAX_REPLY_RECORDS);
-        let records = self.records.drain(..count).collect();
-        TraceBatch { dropped: std::mem::take(&mut self.dropped), records }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const GET: Request<'static> = Request::Get { key: b"key" };
-    const KEYSPACE: KeyspaceId = KeyspaceId(7);
-
-    fn send_action(tracer: &Tracer, action: TraceAction, session: u64) -> Option<TraceBatch> {
-        tracer.execute_action(TraceRequest { action, session }, KEYSPACE, Nanos(0)).ok()
-    }
-
-    #[test]
-    fn requests_beyond_the_buffer_are_counted_and_other_keyspaces_ignored() {
-        let tracer = Tracer::default();
-        send_action(&tracer, TraceAction::Start, 1).unwrap();
-        tracer.record_request(&GET, KeyspaceId::DEFAULT, Nanos(0));
-        (0..MAX_BUFFERED_RECORDS + 3).for_each(|_| tracer.record_request(&GET, KEYSPACE, Nanos(0)));
-        let first = send_action(&tracer, TraceAction::Read, 1).unwrap();
-        assert_eq!((first.records.len(), first.dropped), (MAX_REPLY_RECORDS, 3));
-        let last = send_action(&tracer, TraceAction::Stop, 1).unwrap();
-        assert_eq!(last.dropped as usize, MAX_BUFFERED_RECORDS - 2 * MAX_REPLY_RECORDS);
-        assert!(tracer.0.borrow().is_none());
-    }
-
-    #[test]
-    fn recording_excludes_others_until_it_is_abandoned() {
-        let tracer = Tracer::default();
-        send_action(&tracer, TraceAction::Start, 1).unwrap();
-        assert_eq!(send_action(&tracer, TraceAction::Start, 2), None);
-        assert_eq!(send_action(&tracer, TraceAction::Stop, 2), None);
-        tracer.record_request(&GET, KEYSPACE, Nanos(1).after(READ_TIMEOUT));
-        assert_eq!(send_action(&tracer, TraceAction::Read, 1), None);
-        assert!(send_action(&tracer, TraceAction::Start, 2).is_some());
     }
 }
