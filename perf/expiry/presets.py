@@ -26,7 +26,7 @@ METRICS = ["SSTable writes", "sorted runs", "space amp."]
 def check_preset(build: pathlib.Path, preset: str, strategy: str) -> list[list[str]]:
     """Returns prediction, measurement and deviation of each metric."""
     with tempfile.TemporaryDirectory(dir="/var/tmp") as out:
-        lab = [build / "coronet", "lab", "--quick", "--workload", preset, "--strategy", strategy, "--out", out]
+        lab = [str(build / "coronet"), "lab", "--quick", "--workload", preset, "--strategy", strategy, "--out", out]
         advice = subprocess.run(lab, capture_output=True, check=True, text=True).stdout
         with start_empty_nodes(build, 1) as node:
             node.run_command("delete probe")
