@@ -71,7 +71,7 @@ fn clusters_pass_all_checkers_and_coverage_marks() {
     let acknowledged: u64 = results.iter().map(|(count, _)| count).sum();
     assert!(acknowledged > 500, "{acknowledged} writes were acknowledged, expected over 500");
     // The first seed in which a write meets the ingestion of its key.
-    let rare = check_seed(299).marks;
+    let rare = check_seed(218).marks;
     let mut marks: BTreeSet<_> = results.iter().flat_map(|(_, marks)| marks.keys()).collect();
     marks.extend(rare.keys());
     let expected = Mark::ALL.iter().filter(|mark| AVAILABLE && !RARE_MARKS.contains(mark));

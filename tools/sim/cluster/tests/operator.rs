@@ -36,7 +36,7 @@ fn seeded_bugs_are_found() {
     use coronet_probe::Bug;
     for (bug, first_seed, checker) in [
         (Bug::OlderMembersIgnored, 67, "lost: "),
-        (Bug::VotersIgnoreRacks, 367, "no way out: "),
+        (Bug::VotersIgnoreRacks, 549, "no way out: "),
         (Bug::RefusedChangeProposed, 32, "failed command: "),
         (Bug::ReplacementsNotCounted, 1455, "lost: "),
     ] {
