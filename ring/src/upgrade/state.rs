@@ -92,6 +92,13 @@ impl Upgrade {
         }
     }
 
+    /// Whether the cluster may be a new one that has yet to raise its version by itself.
+    pub fn expects_first_raise(&self, topology: &Topology) -> bool {
+        let can_rise = |node: &Announcement| node.is_new && node.release.supported > self.version();
+        can_rise(&self.own)
+            && topology.nodes().into_iter().all(|node| self.announcement(node).is_none_or(can_rise))
+    }
+
     /// Begins a raise for an operator. Nodes that only wait for data count while they are reachable.
     ///
     /// # Errors

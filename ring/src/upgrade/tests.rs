@@ -97,6 +97,7 @@ fn only_a_cluster_of_new_nodes_pledges_by_itself() {
         node.on_announcement(NodeId(2), other);
         node.follow_topology(&topology);
         assert_eq!(node.target(), target);
+        assert_eq!(node.expects_first_raise(&topology), target == NEWEST);
     }
 }
 

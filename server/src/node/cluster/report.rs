@@ -88,6 +88,7 @@ impl<E: NodeEnv> Cluster<E> {
             has_converged: !behind.any(|member| members.is_reachable(member.id)),
             transfer_bytes: topology.change().and_then(find_fetched).map(|(_, bytes)| bytes),
             is_rebuilding: state.repair.is_rebuilding(),
+            expects_first_raise: state.membership.upgrade().expects_first_raise(topology),
             exclusion: members.find_exclusion(),
             is_removed: topology.is_removed(state.config.node_id()),
             nodes: topology.table().nodes().len(),

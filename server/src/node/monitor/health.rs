@@ -48,6 +48,8 @@ pub(crate) struct Health {
     loads: CoreLoads,
     cluster: ClusterHealth,
     phase: Phase,
+    /// A restart now could leave a new cluster with the previous cluster version.
+    awaits_raise: bool,
     is_stop_announced: bool,
     last_probe: Option<Nanos>,
     /// When this node adopted a topology that others do not use yet.
@@ -68,6 +70,7 @@ impl Health {
             loads: CoreLoads::new(cores),
             cluster: ClusterHealth::default(),
             phase: Phase::Starting,
+            awaits_raise: false,
             is_stop_announced: false,
             last_probe: None,
             diverged: None,
@@ -121,6 +124,10 @@ impl Health {
         let has_waited = now.since(self.started) >= CONNECT_TIMEOUT;
         let has_started =
             (is_connected || has_waited) && !self.cores.contains(&CoreCondition::Starting);
+        self.awaits_raise = cluster.expects_first_raise
+            && cluster.nodes > 1
+            && self.topology_changes == 0
+            && now.since(self.advanced_at) < CONNECT_TIMEOUT;
         self.phase = match self.phase {
             Phase::Starting if !has_started => Phase::Starting,
             Phase::Starting | Phase::Rebuilding if cluster.is_rebuilding => Phase::Rebuilding,
@@ -189,7 +196,7 @@ impl Health {
             "the disk is full: free space or delete keys"
         } else if let Some(reason) = self.find_exclusion() {
             reason
-        } else if self.is_starting() {
+        } else if self.is_starting() || self.awaits_raise {
             "starting: waiting for the data cores and the other nodes"
         } else if self.cluster.reachable_nodes <= self.cluster.replicas / 2 {
             "too few nodes are reachable for a quorum: see coronet status"
@@ -227,6 +234,17 @@ mod tests {
         health.set_condition(CoreId(0), CoreCondition::Serving);
         health.tick(build_cluster_health(2), Nanos(0).after(CONNECT_TIMEOUT));
         assert_eq!(health.describe_readiness(), HEALTHY);
+    }
+
+    #[test]
+    fn raise_of_a_new_cluster_is_awaited_for_a_limited_time_from_its_bootstrap() {
+        let mut health = Health::new(1, 1, Nanos(0));
+        health.set_condition(CoreId(0), CoreCondition::Serving);
+        for (timeouts, expected) in [(5, "starting"), (6, HEALTHY)] {
+            let cluster = ClusterHealth { expects_first_raise: true, ..build_cluster_health(3) };
+            health.tick(cluster, Nanos(0).after(CONNECT_TIMEOUT * timeouts));
+            assert!(health.describe_readiness().starts_with(expected));
+        }
     }
 
     #[test]

@@ -81,6 +81,8 @@ pub(crate) struct ClusterHealth {
     pub exclusion: Option<&'static str>,
     /// This node restores lost data from other replicas.
     pub is_rebuilding: bool,
+    /// The cluster is new, and does not have its cluster version yet.
+    pub expects_first_raise: bool,
     /// Nodes in the placement table.
     pub nodes: usize,
     pub reachable_nodes: usize,

@@ -46,6 +46,10 @@ impl UpgradeDriver {
         self.upgrade.target()
     }
 
+    pub fn expects_first_raise(&self, topology: &Topology) -> bool {
+        self.upgrade.expects_first_raise(topology)
+    }
+
     pub(super) fn heard_version(&self) -> ClusterVersion {
         self.upgrade.heard_version()
     }
