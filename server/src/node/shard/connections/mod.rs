@@ -15,6 +15,7 @@ mod explain;
 mod holdup;
 mod known_users;
 mod monitor;
+mod pauses;
 mod proxies;
 mod read_ahead;
 mod reply;
@@ -46,6 +47,7 @@ use access::{AccessControl, reject_failed_login};
 use batches::KeyBatches;
 use explain::Explainer;
 use monitor::CoreMonitor;
+use pauses::Pauses;
 use proxies::Proxies;
 pub(super) use proxies::{PROXY_CONN, ProxyReply};
 use table::ConnectionTable;
@@ -59,6 +61,7 @@ pub(super) struct Connections<E: NodeEnv> {
     /// Requests in flight for connections of other cores.
     forwarded_in_flight: Cell<usize>,
     batches: KeyBatches,
+    pauses: Pauses,
     proxies: Proxies,
     shedder: RefCell<LoadShedder>,
     monitor: RefCell<CoreMonitor>,
@@ -74,6 +77,7 @@ impl<E: NodeEnv> Connections<E> {
             access: OnceCell::new(),
             forwarded_in_flight: Cell::default(),
             batches: KeyBatches::new(context.limits().max_buffered_bytes / 2),
+            pauses: Pauses::default(),
             proxies: Proxies::new(),
             shedder: RefCell::new(LoadShedder::new()),
             monitor: RefCell::new(CoreMonitor::new(context.env().now())),
@@ -83,6 +87,10 @@ impl<E: NodeEnv> Connections<E> {
 
     pub fn table(&self) -> &ConnectionTable {
         &self.table
+    }
+
+    pub fn pauses(&self) -> &Pauses {
+        &self.pauses
     }
 
     pub fn batches(&self) -> &KeyBatches {

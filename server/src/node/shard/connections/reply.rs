@@ -39,6 +39,7 @@ impl<E: NodeEnv> Connections<E> {
         if reply.is_forwarded {
             let mut frame = Vec::new();
             write(&mut frame);
+            self.record_large_reply(frame.len());
             self.finish_forwarded();
             self.context.env().send(reply.to.core, CoreMessage::Reply { to: reply.to, frame });
         } else {
@@ -60,6 +61,7 @@ impl<E: NodeEnv> Connections<E> {
         let start = conn.output.len();
         write(&mut conn.output);
         let bytes = conn.output.len() - start;
+        self.record_large_reply(bytes);
         let is_read = to.op == Op::Get.to_u8() || to.op == Op::Watch.to_u8();
         if (is_read || to.route.is_linearizable()) && !self.table.has_room_for_reply(&conn, start) {
             let code = if is_read { ErrorCode::Busy } else { ErrorCode::InDoubt };
@@ -71,6 +73,14 @@ impl<E: NodeEnv> Connections<E> {
         self.observe_reply(&mut conn, to, start, ReplyState::Pending);
         self.table.finish_request(&mut conn, to, bytes);
         self.context.env().output_ready();
+    }
+
+    /// Hundreds of these keep a core from its sockets for long, although it does not stand still.
+    #[inline]
+    fn record_large_reply(&self, bytes: usize) {
+        if bytes >= MIN_LARGE_BYTES {
+            self.pauses.record_activity(self.context.env().now());
+        }
     }
 
     /// Replicas refuse reads of large values, so the next ones of the connection wait for their window.

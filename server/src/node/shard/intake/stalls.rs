@@ -24,7 +24,6 @@ pub(super) struct Stalls<E: NodeEnv> {
     connections: Rc<Connections<E>>,
     /// `None` before the first tick.
     last_tick: Cell<Option<Nanos>>,
-    last_activity: Cell<Nanos>,
     backlog_until: Cell<Nanos>,
 }
 
@@ -34,7 +33,6 @@ impl<E: NodeEnv> Stalls<E> {
             context: Rc::clone(context),
             connections: Rc::clone(connections),
             last_tick: Cell::default(),
-            last_activity: Cell::default(),
             backlog_until: Cell::default(),
         }
     }
@@ -47,7 +45,7 @@ impl<E: NodeEnv> Stalls<E> {
     /// Call before any input is executed, while no connection is borrowed.
     #[inline]
     pub(super) fn detect(&self, now: Nanos) {
-        let pause = now.since(self.last_activity.replace(now));
+        let pause = self.connections.pauses().take_longest(now);
         let Some(last_tick) = self.last_tick.get() else { return };
         let limit = self.context.config().limits.max_stall;
         let turn = now.since(last_tick);

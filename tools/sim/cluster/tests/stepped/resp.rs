@@ -36,6 +36,31 @@ fn core_that_is_busy_for_three_seconds_keeps_its_connections_unlike_one_that_sta
 }
 
 #[test]
+fn core_that_copies_large_replies_does_not_stand_still() {
+    for (before_millis, is_served) in [(600, true), (1100, false)] {
+        let mut config = build_config(2);
+        config.limits.max_value_bytes = 48 << 10;
+        let node = TestNode::with(config);
+        let key = String::from_utf8(node.find_key(1, 1)).unwrap();
+        let set = encode_command(&format!("SET {key} {}", "v".repeat(40 << 10)));
+        assert_eq!(node.connect_as(0, RESP).exchange_text(set), "+OK\r\n");
+        let mut node = node;
+        node.config.limits.max_stall = Duration::from_secs(1);
+        let node = node.restart();
+        node.tick_after(Duration::ZERO);
+        let conn = node.connect_as(0, RESP);
+        conn.send_bytes(encode_command(&format!("GET {key}")).as_bytes());
+        node.advance_time(Duration::from_millis(before_millis));
+        for _ in 0..6 {
+            while node.deliver_messages() {}
+            node.advance_time(Duration::from_millis(10));
+        }
+        node.advance_time(Duration::from_millis(600));
+        assert_eq!(conn.take().0.len() > 40 << 10, is_served);
+    }
+}
+
+#[test]
 fn commands_reach_keys_of_all_cores() {
     let node = TestNode::new(3);
     let conn = node.connect_as(1, RESP);
