@@ -80,6 +80,11 @@ impl Ballots {
         now < self.backlog_until
     }
 
+    /// Whether rounds wait for those of large values.
+    pub(super) fn is_congested(&self, now: Micros) -> bool {
+        self.has_backlog(now) && now < self.congested_until
+    }
+
     pub(super) fn estimate_round_time(&self) -> Micros {
         PROMISES_PER_ROUND * self.promise_time
     }

@@ -155,7 +155,7 @@ impl Proposer {
     /// Returns whether the operation is queued. The next tick then refuses it as "busy".
     pub fn end_wait(&mut self) -> bool {
         if self.is_queued() {
-            self.wakes_at = 0;
+            (self.wakes_at, self.latest_start) = (0, 0);
         }
         self.is_queued()
     }
@@ -229,6 +229,7 @@ impl Proposer {
                 self.on_response(*leader, None, world, effects)
             }
             Phase::Alone => self.on_lone_reply(None, world, effects),
+            Phase::Queued if world.now < self.latest_start => self.review_shortcut(world, effects),
             Phase::Queued => {
                 self.error = Some(CoordinationError::Refused(ReplicaError::Busy));
                 self.give_up(world, effects);
@@ -261,6 +262,7 @@ impl Proposer {
                 let is_busy =
                     world.ballots.recent_keys.mark_busy(&self.task.key, world.now, round_time);
                 let can_bypass = !is_busy
+                    && !world.ballots.is_congested(world.now)
                     && self.failures == 0
                     && !self.task.operation.is_sweep
                     && !self.task.terms().needs_spread();

@@ -15,6 +15,9 @@ use crate::rpc::operation::{Operation, Verdict};
 use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
 use crate::{Micros, NodeId, ObjectRef, key_hash};
 
+/// A shortcut that waits for its turn looks this often whether it still pays.
+const REVIEW_INTERVAL: Micros = 100_000;
+
 impl Proposer {
     pub(super) fn choose_leader(
         &mut self,
@@ -35,7 +38,7 @@ impl Proposer {
             Some(leader) if leader == world.me => (Phase::Queued, latest_start),
             Some(_) if can_bypass && world.replicas.is_serving(world.me) => {
                 self.bypassed_leader = leader;
-                (Phase::Queued, latest_start)
+                (Phase::Queued, latest_start.min(world.now + REVIEW_INTERVAL))
             }
             Some(to) => {
                 self.basis = (world.topology, world.cycle);
@@ -109,6 +112,14 @@ impl Proposer {
     /// With less, an attempt that takes as long as the last one would end in doubt.
     fn has_half_of_its_time(&self, now: Micros) -> bool {
         now < self.started_at.unwrap_or(0).midpoint(self.deadline)
+    }
+
+    /// Behind large values a shortcut saves nothing, and after a collision too little time is left.
+    pub(super) fn review_shortcut(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
+        match world.ballots.is_congested(world.now) {
+            true => self.return_to_routing(world, effects),
+            false => self.wakes_at = self.latest_start.min(world.now + REVIEW_INTERVAL),
+        }
     }
 
     /// Further rounds could starve beside those of the leader. But the leader would know a proposal

@@ -2,13 +2,17 @@
 //!
 //! Each step of a round carries the whole value, however short its request is. A round counts with
 //! the mean of the recent ones until its first promise, or the only replica, shows the size.
+//!
+//! The window begins small and grows only while rounds are quick. Forwarded requests and their
+//! replies wait on the links behind all that it admits.
 
 use coronet_ring::Micros;
 
 use crate::node::map::{Map, new_map};
 
 /// The last round may exceed it, so that a value of any size has rounds.
-const WINDOW_BYTES: usize = 16 << 20;
+const MAX_WINDOW_BYTES: usize = 16 << 20;
+const MIN_WINDOW_BYTES: usize = 4 << 20;
 /// A sudden crowd may be about other keys than the rounds before it, so it starts with so many.
 const FIRST_ROUNDS: usize = 4;
 /// A crowd has ended after this time with fewer rounds.
@@ -16,7 +20,9 @@ const CALM_TIME: Micros = 1_000_000;
 /// A round with a larger value counts until its last replica is done, or else a slow one would fall
 /// ever further behind. Smaller rounds go at the pace of the majority.
 const MAX_SMALL_BYTES: usize = 4 << 20;
-/// A round that takes so long halves the window, until none has for as long.
+/// A quicker round widens the window by its value.
+const QUICK_TIME: Micros = 400_000;
+/// A round that takes so long narrows the window to its minimum.
 const SLOW_TIME: Micros = 1_000_000;
 /// While no round makes progress, as on replicas that have just failed, one of this age holds up no others.
 const STUCK_TIME: Micros = 3_000_000;
@@ -25,6 +31,7 @@ struct RunningRound {
     /// The largest response so far.
     bytes: Option<usize>,
     started_at: Micros,
+    is_quick: bool,
 }
 
 pub(crate) struct RoundWindow {
@@ -35,8 +42,7 @@ pub(crate) struct RoundWindow {
     /// Moving average over about 4 rounds.
     mean_bytes: usize,
     crowded_until: Micros,
-    /// The last tick with a slow round, if that is recent.
-    slow_at: Option<Micros>,
+    window_bytes: usize,
 }
 
 impl RoundWindow {
@@ -47,22 +53,22 @@ impl RoundWindow {
             unmeasured: 0,
             mean_bytes: 0,
             crowded_until: 0,
-            slow_at: None,
+            window_bytes: MIN_WINDOW_BYTES,
         }
     }
 
     pub(crate) fn has_room(&self) -> bool {
-        let limit = if self.slow_at.is_some() { WINDOW_BYTES / 2 } else { WINDOW_BYTES };
-        self.measured_bytes + self.unmeasured * self.mean_bytes < limit
+        self.measured_bytes + self.unmeasured * self.mean_bytes < self.window_bytes
     }
 
     pub(crate) fn start_round(&mut self, id: u64, now: Micros) {
-        self.rounds.insert(id, RunningRound { bytes: None, started_at: now });
+        self.rounds.insert(id, RunningRound { bytes: None, started_at: now, is_quick: true });
         self.unmeasured += 1;
         if now >= self.crowded_until {
-            self.mean_bytes = self.mean_bytes.max(WINDOW_BYTES / FIRST_ROUNDS);
+            self.window_bytes = MIN_WINDOW_BYTES;
+            self.mean_bytes = self.mean_bytes.max(MIN_WINDOW_BYTES / FIRST_ROUNDS);
         }
-        if self.rounds.len() >= FIRST_ROUNDS {
+        if self.rounds.len() >= FIRST_ROUNDS || !self.has_room() {
             self.crowded_until = now + CALM_TIME;
         }
     }
@@ -84,19 +90,22 @@ impl RoundWindow {
     }
 
     pub(crate) fn end_round(&mut self, id: u64) {
-        match self.rounds.remove(&id).map(|round| round.bytes) {
-            Some(Some(bytes)) => self.measured_bytes -= bytes,
-            Some(None) => self.unmeasured -= 1,
-            None => {}
+        let Some(round) = self.rounds.remove(&id) else { return };
+        let Some(bytes) = round.bytes else { return self.unmeasured -= 1 };
+        self.measured_bytes -= bytes;
+        if round.is_quick {
+            self.window_bytes = MAX_WINDOW_BYTES.min(self.window_bytes + bytes);
         }
     }
 
     /// `is_advancing`: whether any round of the core makes progress. An old one is then only slow, and
     /// further ones would make it slower.
     pub(crate) fn tick(&mut self, now: Micros, is_advancing: bool) {
-        self.slow_at.take_if(|at| now >= *at + SLOW_TIME);
-        if self.rounds.values().any(|round| now >= round.started_at + SLOW_TIME) {
-            self.slow_at = Some(now);
+        for round in self.rounds.values_mut() {
+            round.is_quick = now < round.started_at + QUICK_TIME;
+            if now >= round.started_at + SLOW_TIME {
+                self.window_bytes = MIN_WINDOW_BYTES;
+            }
         }
         if !is_advancing {
             let stuck = self.rounds.iter().filter(|(_, it)| now >= it.started_at + STUCK_TIME);
@@ -130,7 +139,7 @@ mod tests {
 
     #[test]
     fn crowd_grows_only_if_its_values_are_small_and_the_next_one_starts_again() {
-        for (bytes, expected) in [(100, [4, 13, 256, 4]), (16 << 20, [4, 2, 2, 2])] {
+        for (bytes, expected) in [(100, [4, 13, 256, 4]), (16 << 20, [4, 2, 2, 1])] {
             let mut window = RoundWindow::new();
             let waves = [0, 1, 2, 2 * CALM_TIME].map(|now| run_wave(&mut window, bytes, now));
             assert_eq!((waves, window.measured_bytes, window.unmeasured), (expected, 0, 0));
@@ -141,12 +150,12 @@ mod tests {
     fn round_counts_with_its_largest_response_until_it_is_stuck() {
         let mut window = RoundWindow::new();
         window.start_round(1, 0);
-        [10, WINDOW_BYTES, 0].into_iter().for_each(|bytes| window.record_response(1, bytes));
+        [10, MAX_WINDOW_BYTES, 0].into_iter().for_each(|bytes| window.record_response(1, bytes));
         window.tick(STUCK_TIME - 1, false);
         window.tick(STUCK_TIME, true);
         assert!(!window.has_room());
         window.tick(STUCK_TIME, false);
-        window.record_response(1, WINDOW_BYTES);
+        window.record_response(1, MAX_WINDOW_BYTES);
         window.tick(STUCK_TIME + SLOW_TIME, false);
         assert_eq!(fill(&mut window, STUCK_TIME + SLOW_TIME).count(), FIRST_ROUNDS);
     }
@@ -155,7 +164,7 @@ mod tests {
     fn only_rounds_on_the_largest_values_count_after_their_result() {
         for (bytes, has_room) in [(MAX_SMALL_BYTES, true), (MAX_SMALL_BYTES + 1, false)] {
             let mut window = RoundWindow::new();
-            for id in 0..(WINDOW_BYTES / MAX_SMALL_BYTES) as u64 {
+            for id in 0..(MAX_WINDOW_BYTES / MAX_SMALL_BYTES) as u64 {
                 window.start_round(id, 0);
                 window.record_response(id, bytes);
                 window.record_result(id);
@@ -165,18 +174,17 @@ mod tests {
     }
 
     #[test]
-    fn slow_round_halves_the_window_beyond_its_end() {
+    fn window_grows_only_while_rounds_are_quick() {
         let mut window = RoundWindow::new();
-        window.start_round(1, 0);
-        window.record_response(1, WINDOW_BYTES / 2);
-        window.tick(SLOW_TIME - 1, true);
-        assert!(window.has_room());
-        window.tick(SLOW_TIME, true);
-        window.end_round(1);
-        let waves = [2 * SLOW_TIME - 1, 2 * SLOW_TIME].map(|now| {
-            window.tick(now, true);
-            run_wave(&mut window, WINDOW_BYTES / FIRST_ROUNDS, now)
+        let mut now = 0;
+        let waves = [QUICK_TIME, 0, 0, 0, SLOW_TIME - 1, 0].map(|time| {
+            let ids = fill(&mut window, now);
+            ids.clone().for_each(|id| window.record_response(id, 1 << 20));
+            now += time;
+            window.tick(now + Micros::from(time > QUICK_TIME), true);
+            ids.clone().for_each(|id| window.end_round(id));
+            ids.count()
         });
-        assert_eq!(waves, [FIRST_ROUNDS / 2, FIRST_ROUNDS]);
+        assert_eq!(waves, [4, 4, 8, 16, 16, 4]);
     }
 }

@@ -46,7 +46,7 @@ fn check_served_or_busy(script: &Script, keys: &[String], replies: &[String], mi
 #[ignore = "simulates a heavy load"]
 fn short_requests_about_large_values_are_served_or_busy_and_not_applied() {
     for (mib_per_second, count, hosts, min_served) in
-        [(24, 180, 1, 40), (12, 90, 3, 40), (8, 80, 1, 12), (6, 60, 1, 12)]
+        [(24, 180, 1, 40), (12, 90, 3, 55), (12, 120, 3, 55), (8, 80, 1, 12), (6, 60, 1, 12)]
     {
         let mut script = start("N=3", None);
         let keys = store_large_values(&script, build_keys("k", count), 1 << 20);
