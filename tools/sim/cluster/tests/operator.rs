@@ -38,7 +38,7 @@ fn seeded_bugs_are_found() {
         (Bug::OlderMembersIgnored, 67, "lost: "),
         (Bug::VotersIgnoreRacks, 549, "no way out: "),
         (Bug::RefusedChangeProposed, 32, "failed command: "),
-        (Bug::ReplacementsNotCounted, 1455, "lost: "),
+        (Bug::ReplacementsNotCounted, 12, "the old disk is barred"),
     ] {
         // These seeds begin with the same mistake.
         let mut seeds = (0..40).map(|round| first_seed + round * MISTAKE_KINDS);

@@ -239,6 +239,10 @@ fn start_on_replaced_disk(site: &mut Site) -> Outcome {
     site.world.hosts[host].membership.joined_view =
         site.world.hosts[at].membership.joined_view.clone();
     site.start(&behind);
+    site.start(&[host]);
+    site.wait_until("the old disk is barred", |site| {
+        site.fetch_readiness(host).is_some_and(|text| text.contains("was replaced"))
+    })?;
     run_for_a_while(site, host);
     site.swap_disk(at, Some(&new));
     site.start(&[at]);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{ClusterRequest, Request, StatsReply};
+use coronet_net::report::ReportKind;
 use coronet_net::{RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::gossip::snapshot;
@@ -198,6 +199,11 @@ impl Site {
 
     pub fn fetch_topology(&self, at: usize) -> Option<Topology> {
         Topology::decode(&snapshot::decode(&self.fetch_view(at)?).ok()?.delta.topology?).ok()
+    }
+
+    pub fn fetch_readiness(&self, at: usize) -> Option<String> {
+        let request = Request::Report(ReportKind::Readiness);
+        String::from_utf8(self.call(at, &request, RESPONSE_TIMEOUT)?.1).ok()
     }
 
     pub fn read_counter(&self, at: usize, name: &str) -> Option<u64> {
