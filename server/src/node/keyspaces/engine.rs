@@ -49,6 +49,8 @@ const PARTITION_BYTES: u32 = 2;
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct EngineSettings {
     pub policy: Option<CompactionPolicy>,
+    /// Otherwise level 1 grows with the memtable.
+    pub names_level1: bool,
     pub fifo_since: Option<u64>,
     /// One codec per level; applies to SSTables written from now on.
     pub compression: Option<[Codec; LEVELS]>,
@@ -80,9 +82,16 @@ impl EngineSettings {
     }
 
     /// The policy of one among so many cores.
-    pub fn to_core_policy(&self, cores: u16) -> Option<CompactionPolicy> {
+    fn to_core_policy(&self, cores: u16) -> Option<CompactionPolicy> {
         let sharers = if self.fifo_since.is_some() { cores.into() } else { 1 };
         self.policy.clone().map(|policy| policy.map_max_bytes(|max| max / sharers))
+    }
+
+    /// Like [`Self::to_core_policy`], for a node whose memtables have this size.
+    pub fn fit_policy(&self, cores: u16, node_memtable_bytes: usize) -> Option<CompactionPolicy> {
+        let policy = self.to_core_policy(cores)?;
+        let memtable_bytes = self.memtable_bytes.unwrap_or(usize::MAX).min(node_memtable_bytes);
+        Some(if self.names_level1 { policy } else { policy.fit_to_memtable(memtable_bytes as u64) })
     }
 
     pub fn choose_memtable_bytes(&self, cores: u16) -> Option<usize> {
@@ -101,6 +110,7 @@ impl EngineSettings {
                     let policy: CompactionPolicy = value.parse()?;
                     policy.validate()?;
                     settings.policy = Some(policy);
+                    settings.names_level1 = value.contains("level1");
                 }
                 FIFO_SINCE => settings.fifo_since = value.parse().ok(),
                 COMPRESSION => settings.compression = Some(parse_codecs(value)?),
@@ -301,6 +311,17 @@ mod tests {
         for (settings, mebibytes) in [(stored, 80), (new, 20)] {
             assert_eq!(settings.to_core_policy(4).unwrap().max_bytes(), Some(mebibytes << 20));
             assert_eq!(settings.choose_memtable_bytes(4), Some((mebibytes as usize / 20) << 20));
+        }
+    }
+
+    #[test]
+    fn level_1_follows_the_memtable_unless_the_policy_names_it() {
+        for (policy, memtable_mib, level1_mib) in
+            [("bounded", 64, 768), ("bounded", 256, 3072), ("bounded(level1=1GiB)", 256, 1024)]
+        {
+            let fitted =
+                parse_option(COMPACTION, policy).unwrap().fit_policy(1, memtable_mib << 20);
+            assert_eq!(fitted.unwrap().tree().unwrap().level1_bytes, level1_mib << 20);
         }
     }
 

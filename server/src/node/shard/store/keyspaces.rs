@@ -399,7 +399,8 @@ impl<E: NodeEnv> Keyspaces<E> {
         let tree = self.engine.keyspace(id)?;
         propose_policy(&self.context, &tree);
         let old = tree.policy();
-        if let Some(policy) = settings.to_core_policy(cores).filter(|policy| *policy != old) {
+        let policy = settings.fit_policy(cores, self.context.config().engine.memtable_bytes);
+        if let Some(policy) = policy.filter(|policy| *policy != old) {
             // The sums still cover what the old policy has dropped without an expiry.
             let ends_limit = old.max_bytes().is_some() && policy.max_bytes().is_none();
             if ends_limit || (old.is_fifo() && !policy.is_fifo()) {
