@@ -49,7 +49,7 @@ def run_lab(build: Path, workload: Path, strategy: str, rate: int) -> Prediction
         sys.exit(f"`coronet {options}` has failed:\n{lab.stdout}{lab.stderr}")
     command = next(line for line in lab.stdout.splitlines() if line.startswith("  coronet keyspace set"))
     figures = json.loads((out / "results.json").read_text())["runs"][0]["figures"]
-    return Prediction(figures["write_amplification"], shlex.split(command)[1:])
+    return Prediction(figures["write_amplification"], shlex.split(command.replace("set trial", "set default"))[1:])
 
 
 def run_bench(build: Path, count: int, prediction: Prediction, options: str) -> list[dict[str, Any]]:

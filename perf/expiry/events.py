@@ -28,12 +28,13 @@ MEMTABLE = LIFETIME * RATE * EVENT_BYTES // 72
 MAX_WRITES, MAX_SPACE = 3, 1.3
 FIFO = f"fifo(ttl={LIFETIME}s)"
 BOUNDED = f"bounded(level1={12 * MEMTABLE},table={MEMTABLE})"
-# Policy, and the compressible percentage of a value.
-ROWS = [(FIFO, 50), (FIFO, 0), (BOUNDED, 50)]
+# Settings, and the compressible percentage of a value.
+ROWS = [(FIFO, 50), (FIFO, 0), (f"{FIFO} --blob-threshold 512", 0), (BOUNDED, 50)]
 
 
 def sum_table_bytes(data: str) -> int:
-    sizes = subprocess.run(["find", data, "-name", "*.sst", "-printf", r"%b\n"], capture_output=True, check=False)
+    command = ["find", data, "-regex", r".*\.\(sst\|blob\)", "-printf", r"%b\n"]
+    sizes = subprocess.run(command, capture_output=True, check=False)
     return 512 * sum(map(int, sizes.stdout.split()))
 
 
@@ -73,7 +74,7 @@ def main(build: pathlib.Path) -> bool:
     for policy, compressible in ROWS:
         writes, wal, space = measure_events(build, policy, compressible)
         verdicts.append(policy != FIFO or (writes <= MAX_WRITES and space <= MAX_SPACE))
-        name = policy.partition("(")[0]
+        name = re.sub(r"\(.*\)", "", policy)
         print(f"| `{name}` | {compressible} | {writes:.2f} | {wal:.2f} | {space:.2f} |")
     return all(verdicts)
 

@@ -30,7 +30,7 @@ def check_preset(build: pathlib.Path, preset: str, strategy: str) -> list[list[s
         advice = subprocess.run(lab, capture_output=True, check=True, text=True).stdout
         with start_empty_nodes(build, 1) as node:
             node.run_command("delete probe")
-            command = shlex.split(re.findall(r"^  coronet (.*)", advice, re.MULTILINE)[0])
+            command = shlex.split(re.findall(r"^  coronet (.*)", advice, re.MULTILINE)[0].replace("trial", "default"))
             node.run_command(" ".join([*command, "--yes"]))
             lines = node.run_command(f"lab check --out {out}", check=False).stdout.decode().splitlines()
     return [next(line.removeprefix(name).split()[:3] for line in lines if line.startswith(name)) for name in METRICS]

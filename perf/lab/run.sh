@@ -54,7 +54,7 @@ for _ in $(seq 300); do coronet ping >/dev/null 2>&1 && break; sleep 0.1; done
 
 # Fills the node, and shows that the check fails with other settings.
 coronet lab check | tee before.txt || [ $? = 8 ]
-eval "$(grep -m 1 '^  coronet keyspace set' lab.txt)"
+eval "$(grep -m 1 '^  coronet keyspace set' lab.txt | sed 's/set trial/set default/')"
 status=0
 coronet lab check --rounds "$ROUNDS" | tee after.txt || status=$?
 

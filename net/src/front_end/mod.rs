@@ -447,3 +447,16 @@ impl FrontEnd {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn low_bits_of_drawn_bytes_vary_on_one_connection() {
+        let mut tokens = TokenSource { seed: [7, 9] };
+        assert!(BTreeSet::from_iter((0..64).map(|_| tokens.draw_byte() & 7)).len() > 4);
+    }
+}

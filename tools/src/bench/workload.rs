@@ -181,7 +181,7 @@ impl Workload {
         let unreadable = |source| WorkloadError::Unreadable { path: name_or_path.into(), source };
         let text = read_file(name_or_path).map_err(unreadable)?;
         if text.trim().is_empty() {
-            eprintln!("coronet: the workload file is empty, so the defaults apply");
+            return Err(unreadable(io::Error::other("the file is empty")));
         }
         let Some(file) = YcsbFile::recognize(&text) else { return Workload::from_toml(&text) };
         let (workload, ignored) =

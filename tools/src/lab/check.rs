@@ -37,20 +37,26 @@ fn compare_figures(predicted: &Figures, measured: &Figures, tolerance: u32) -> V
         let difference = measured.get(metric) - predicted.get(metric);
         let percent = 100.0 * difference / predicted.get(metric).max(1e-3);
         let is_within = percent.abs() <= f64::from(tolerance);
-        is_positive &= is_within;
+        // These two depend on cache, device and other programs.
+        let is_judged = ![Metric::P99, Metric::Throughput].contains(&metric);
+        is_positive &= is_within || !is_judged;
         table.add_row([
             metric.title().to_owned(),
             predicted.format(metric),
             measured.format(metric),
             format!("{percent:+.1} %"),
-            if is_within { "yes" } else { "no" }.to_owned(),
+            match (is_judged, is_within) {
+                (false, _) => "not judged",
+                (true, true) => "yes",
+                (true, false) => "no",
+            }
+            .to_owned(),
         ]);
     }
     let conclusion = if is_positive {
         "The prediction holds."
     } else {
-        "The prediction does not hold for every figure. Amplification depends on the settings \
-         (`coronet keyspace ls`); latency and throughput also on cache, device and other programs."
+        "The prediction does not hold: compare the settings in `coronet keyspace ls`."
     };
     Verdict { text: format!("{}{conclusion}\n", table.format_text()), is_positive }
 }
@@ -67,6 +73,13 @@ mod tests {
 
     fn is_within_tolerance(space: f64) -> bool {
         compare_figures(&build_figures(2.0), &build_figures(space), 20).is_positive
+    }
+
+    #[test]
+    fn latency_does_not_fail_the_check() {
+        let mut measured = build_figures(2.0);
+        measured.0.insert(Metric::P99, 900.0);
+        assert!(compare_figures(&build_figures(2.0), &measured, 20).is_positive);
     }
 
     #[test]

@@ -297,11 +297,8 @@ impl fmt::Display for Experiment {
             format_size_setting(self.cache_bytes),
         )?;
         let Some(Lifetime { real_millis, requests }) = self.lifetime else { return Ok(()) };
-        let (real, own) = (
-            format_millis_setting(real_millis),
-            format_millis_setting(requests * 1000 / self.rate),
-        );
-        write!(f, " A lifetime of {real} lasts {own} here.")
+        let (real, own) = (format_millis_setting(real_millis), requests as f64 / self.rate as f64);
+        write!(f, " A lifetime of {real} lasts {own:.1} s here.")
     }
 }
 

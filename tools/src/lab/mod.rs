@@ -88,13 +88,14 @@ fn run_grid(keyspace: &str, args: &RunArgs) -> Result<Verdict, LabError> {
     let mut results = dir.resume_experiment(experiment, machine, args.load.rate.is_none())?;
     eprintln!("{}", results.experiment);
     let runner = Runner { args, source, dir: &dir };
-    let stored_runs = results.runs.len();
-    if args.load.rate.is_none() && stored_runs == 0 {
+    let count_missing = |it| usize::from(args.rounds).saturating_sub(results.runs_of(it).count());
+    // The best of several runs is probably also a lucky one.
+    results.is_unconfirmed |= grid.iter().map(count_missing).sum::<usize>() > 1;
+    if args.load.rate.is_none() && results.runs.is_empty() {
         runner.find_rate(&grid, &mut results)?;
     }
     runner.run_missing(&grid, args.rounds.into(), &mut results)?;
-    // The best of several runs is probably also a lucky one.
-    if results.runs.len() > stored_runs + 1
+    if results.is_unconfirmed
         && let Some(best) =
             args.objective.choose_row(&results.build_rows(&grid), results.experiment.rate)
     {
@@ -102,6 +103,7 @@ fn run_grid(keyspace: &str, args: &RunArgs) -> Result<Verdict, LabError> {
         let best = std::slice::from_ref(best.configuration());
         runner.run_missing(best, CONFIRMING_ROUNDS, &mut results)?;
     }
+    results.is_unconfirmed = false;
 
     let rows = results.build_rows(&grid);
     let choice = args.objective.choose_row(&rows, results.experiment.rate);
@@ -136,6 +138,7 @@ impl Runner<'_> {
                 halvings += 1;
                 results.experiment.rate /= 2;
                 results.runs.clear();
+                eprintln!("{}", results.experiment);
             } else {
                 results.runs.push(run);
             }

@@ -92,28 +92,32 @@ impl Report<'_> {
         let factor = FULL_SIZE_BYTES as f64 / chosen.tuning.memtable_bytes as f64;
         let data_bytes = self.experiment().data_bytes;
         let time_scale = self.experiment().time_scale();
-        let measured = chosen.format_command(self.keyspace, time_scale);
-        if factor <= 1.0 && chosen.format_command(self.keyspace, 1.0) == measured {
+        let production = chosen.format_production_command(self.keyspace);
+        if factor <= 1.0 && time_scale == 1.0 {
             let note =
                 format!("These sizes were measured with {} per core:", format_bytes(data_bytes));
-            return (None, Some(Command { note, line: measured }));
+            return (None, Some(Command { note, line: chosen.format_command(self.keyspace, 1.0) }));
         }
         let note = format!(
-            "In production, set that shape with the default sizes; the figures are those of {} per core:",
-            format_bytes((data_bytes as f64 * factor) as u64)
+            "In production, set this. The figures are those of {} per core with a memtable of {}:",
+            format_bytes((data_bytes as f64 * factor) as u64),
+            format_bytes(FULL_SIZE_BYTES)
         );
-        let production =
-            Command { note, line: chosen.to_full_size().format_command(self.keyspace, 1.0) };
-        let note = format!(
+        let test_note = format!(
             "Only on a test node, for `coronet lab check`: the measured sizes, which suit {}.",
             format_bytes(data_bytes)
         );
-        (Some(production), Some(Command { note, line: measured }))
+        let test = Command { note: test_note, line: chosen.format_command("trial", time_scale) };
+        (Some(Command { note, line: production }), Some(test))
     }
 
     fn collect_warnings(&self) -> Vec<String> {
         let rate = self.experiment().rate;
         let mut warnings = Vec::new();
+        if cfg!(debug_assertions) {
+            warnings
+                .push("This build is not optimized: latency and throughput do not hold.".into());
+        }
         let behind = self.rows.iter().filter(|row| row.figures.has_fallen_behind(rate)).count();
         if behind > 0 {
             warnings.push(format!(
@@ -188,7 +192,7 @@ impl Report<'_> {
         let mut header = vec!["configuration", "frontier", "fits"];
         header.extend(metrics.iter().map(|metric| metric.title()));
         let mut table = Table::new(&header);
-        let mark = |is_marked: bool| if is_marked { "yes" } else { "" }.to_owned();
+        let mark = |is_marked: bool| if is_marked { "yes" } else { "no" }.to_owned();
         let rate = self.experiment().rate;
         let valid = self.list_valid_rows();
         for row in self.rows {

@@ -20,6 +20,9 @@ pub struct Results {
     pub machine: Machine,
     /// The configuration that the last finished lab recommended.
     pub chosen: Option<Configuration>,
+    /// The best of several new runs has yet to be repeated.
+    #[serde(default)]
+    pub is_unconfirmed: bool,
     pub runs: Vec<Run>,
 }
 
@@ -100,7 +103,13 @@ impl ResultsDir {
             experiment.rate = experiment.rate.min(stored.experiment.rate);
         }
         match stored {
-            None => Ok(Results { experiment, machine, chosen: None, runs: Vec::new() }),
+            None => Ok(Results {
+                experiment,
+                machine,
+                chosen: None,
+                is_unconfirmed: false,
+                runs: Vec::new(),
+            }),
             Some(stored) if stored.experiment != experiment => Err(other("workload")),
             Some(stored) if stored.machine != machine => Err(other("machine or build")),
             Some(stored) => Ok(stored),

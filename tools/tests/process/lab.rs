@@ -119,11 +119,18 @@ fn lab_resumes_and_its_command_configures_a_live_node() {
     assert!(space > 0.3, "the small memtable is flushed: {results}");
     assert!(!dir.join("lab-results/lab-node.tmp").exists());
 
+    let interrupted = read("results.json").replace("unconfirmed\": false", "unconfirmed\": true");
+    std::fs::write(dir.join("lab-results/results.json"), interrupted).unwrap();
+    let page = read("lab.html");
+    let resumed = run_lab("", dir, &format!("{LAB} --filter-bits 1,2"));
+    assert!(resumed.contains("confirming") && resumed.contains("[3/3"), "{resumed}");
+
     let command = lab.lines().find_map(|line| line.strip_prefix("  coronet ")).unwrap();
-    assert!(read("lab.html").contains(command));
-    assert!(run_coronet(&server.addr, &["keyspace", "create", "live"]).status.success());
+    assert!(page.contains(command));
+    assert!(first.contains("set live") && command.contains("set trial"), "{lab}");
+    assert!(run_coronet(&server.addr, &["keyspace", "create", "trial"]).status.success());
     let measure_space = || -> f64 {
-        let check = run_lab(&server.addr, dir, "lab check --keyspace live");
+        let check = run_lab(&server.addr, dir, "lab check --keyspace trial");
         let line = check.lines().find_map(|line| line.strip_prefix("space amp.")).unwrap();
         line.split_whitespace().nth(1).unwrap().parse().unwrap()
     };
@@ -131,7 +138,7 @@ fn lab_resumes_and_its_command_configures_a_live_node() {
     assert!(run_line(&server.addr, dir, command).status.success());
     assert!(measure_space() > 0.3);
 
-    let client = Client::connect(server.addr.as_str()).unwrap().keyspace("live");
+    let client = Client::connect(server.addr.as_str()).unwrap().keyspace("trial");
     let count_probes = || client.stats().unwrap().get("engine.table_probes").unwrap();
     let before = count_probes();
     client.multi_get(&(0..1000).map(|n| format!("absent-{n}")).collect::<Vec<_>>());
@@ -263,7 +270,7 @@ fn lab_recommends_fifo_for_events_with_their_real_lifetime() {
     set_backlog(dir, 0.0);
     let lab = run_lab("", dir, LAB);
     assert!(
-        lab.contains("A lifetime of 7d lasts 2s here") && lab.contains("use fifo(ttl=7d)"),
+        lab.contains("A lifetime of 7d lasts 2.0 s here") && lab.contains("use fifo(ttl=7d)"),
         "{lab}"
     );
     assert!(
