@@ -79,6 +79,10 @@ impl ConnectionHandler for CoreHandler {
         }
     }
 
+    fn is_short_of_memory(&self) -> bool {
+        self.core.shard().is_some_and(|shard| shard.is_short_of_memory())
+    }
+
     fn measure_rest(&self, conn: ConnId) -> Option<Duration> {
         self.core.shard()?.measure_rest(conn)
     }

@@ -13,7 +13,7 @@ use super::tls::TlsSession;
 use crate::node::access::ClientOrigin;
 use crate::node::{ConnId, ConnKind, CoreId};
 
-#[derive(Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReceiveKind {
     Multishot,
     /// For a client that is likely to rest afterwards.
@@ -25,7 +25,7 @@ pub(super) enum ReceiveState {
     /// No receive is in flight.
     Off,
     /// A receive is in flight.
-    Armed,
+    Armed(ReceiveKind),
     /// The receive is canceled, and its last completion is pending.
     Canceling,
     /// No receive is in flight, and none starts before the rest ends.
@@ -135,7 +135,7 @@ impl Connection {
     #[allow(unsafe_code)]
     pub(super) fn start_receive(&mut self, core: &Core, kind: ReceiveKind) {
         debug_assert_eq!(self.receive, ReceiveState::Off);
-        self.receive = ReceiveState::Armed;
+        self.receive = ReceiveState::Armed(kind);
         let fd = types::Fd(self.fd());
         let entry = match kind {
             ReceiveKind::Multishot => opcode::RecvMulti::new(fd, buffers::BUFFER_GROUP).build(),
@@ -153,7 +153,7 @@ impl Connection {
 
     #[allow(unsafe_code)]
     pub(super) fn cancel_receive(&mut self, core: &Core) {
-        debug_assert_eq!(self.receive, ReceiveState::Armed);
+        debug_assert!(matches!(self.receive, ReceiveState::Armed(_)));
         self.receive = ReceiveState::Canceling;
         let entry = opcode::AsyncCancel::new(encode_tag(OpKind::Receive, self.id.0))
             .build()

@@ -66,6 +66,11 @@ pub trait ConnectionHandler: 'static {
     /// Sends the messages that the handler has collected for its own core.
     fn flush_own_messages(&self) {}
 
+    /// While this holds, [`Self::measure_rest`] is set for every client.
+    fn is_short_of_memory(&self) -> bool {
+        false
+    }
+
     /// If set, the client is read in batches, with up to this time between them.
     fn measure_rest(&self, _conn: ConnId) -> Option<Duration> {
         None

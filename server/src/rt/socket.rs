@@ -242,7 +242,7 @@ impl Sockets {
             let bytes = self.buffers.filled(buffer, len);
             input = connection.pass_input(bytes, |plain| handler.receive(id, plain));
             connection.is_reading_ahead = was_reading_ahead && handler.admit_read_ahead(id);
-            if connection.receive == ReceiveState::Armed
+            if matches!(connection.receive, ReceiveState::Armed(_))
                 && connection.can_rest()
                 && handler.measure_rest(id).is_some()
             {
@@ -328,6 +328,7 @@ impl Sockets {
     /// Sends the output of all dirty connections, then moves connections to other cores.
     pub(super) fn flush(&mut self, core: &Core) {
         let Some(handler) = self.handler.clone() else { return };
+        self.watch_memory(core);
         while let Some(id) = handler.next_dirty() {
             let Some(connection) = find_connection(&mut self.connections, id) else { continue };
             if !connection.is_sending() {
@@ -413,7 +414,7 @@ impl Sockets {
                     None => connection.start_receive(core, ReceiveKind::Multishot),
                 }
             }
-            ReceiveState::Armed if !wants_input => connection.cancel_receive(core),
+            ReceiveState::Armed(_) if !wants_input => connection.cancel_receive(core),
             _ => {}
         }
     }

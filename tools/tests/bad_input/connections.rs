@@ -242,12 +242,14 @@ fn clients_that_pipeline_many_times_the_memory_limit_are_served_or_busy() {
     let scratch = tempfile::tempdir().unwrap();
     let settings = [("CORONET_MEMORY_CLIENT_BUFFERS", "8MiB"), ("CORONET_LIMITS_VALUE", "1MiB")];
     let server = Server::start_with(&scratch.path().join("data"), &settings);
-    for (bytes, count) in [(20_000, 50), (500_000, 4)] {
+    // With a gap, most clients are still idle when the memory becomes short.
+    for (bytes, count, gap_millis) in [(20_000, 50, 0), (20_000, 50, 2), (500_000, 4, 0)] {
         let clients = Vec::from_iter((0..64).map(|_| RawClient::connect_with_hello(&server).0));
         let pipeline = &encode_put(b"k", &vec![7; bytes]).repeat(count);
         let allowed = &[Status::Ok, ErrorCode::Busy.into()].map(|it| Outcome::Reply(9, it));
         std::thread::scope(|scope| {
             for mut client in clients {
+                std::thread::sleep(Duration::from_millis(gap_millis));
                 scope.spawn(move || {
                     client.send_bytes(pipeline);
                     for outcome in (0..count).map(|_| client.read_outcome()) {

@@ -94,6 +94,10 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.context.flush_batches();
     }
 
+    pub fn is_short_of_memory(&self) -> bool {
+        self.inner.connections.table().is_throttled()
+    }
+
     /// If set, the shell should read the client in batches, with up to this time between them.
     pub fn measure_rest(&self, id: ConnId) -> Option<Duration> {
         self.inner.intake.measure_rest(id)

@@ -35,6 +35,7 @@ pub(super) struct Rests {
     ends: BinaryHeap<Reverse<(Nanos, u64)>>,
     buffer: Vec<u8>,
     turn_bytes: usize,
+    is_short_of_memory: bool,
 }
 
 impl Rests {
@@ -55,6 +56,21 @@ enum Batch {
 }
 
 impl Sockets {
+    /// Once memory is short, idle clients rest too: a multishot receive would take a whole pipeline
+    /// before the handler could pause it.
+    #[inline]
+    pub(super) fn watch_memory(&mut self, core: &Core) {
+        let is_short = self.handler.as_ref().is_some_and(|it| it.is_short_of_memory());
+        let was_short = std::mem::replace(&mut self.rests.is_short_of_memory, is_short);
+        if is_short && !was_short {
+            let connections = self.connections.iter_mut().flatten();
+            connections
+                .filter(|it| it.receive == ReceiveState::Armed(ReceiveKind::Multishot))
+                .filter(|it| it.can_rest())
+                .for_each(|it| it.cancel_receive(core));
+        }
+    }
+
     /// `now`: the time up to which the timers have expired.
     #[inline]
     pub(in crate::rt) fn end_rests(&mut self, core: &Core, now: Nanos) {
