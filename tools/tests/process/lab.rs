@@ -274,7 +274,7 @@ fn lab_recommends_fifo_for_events_with_their_real_lifetime() {
         "{lab}"
     );
     assert!(
-        lab.contains("--compaction 'fifo(ttl=7d,") && lab.contains("--compaction 'fifo(ttl=2s,"),
+        lab.contains("--compaction 'fifo(ttl=7d)'") && lab.contains("--compaction 'fifo(ttl=2s,"),
         "{lab}"
     );
 }

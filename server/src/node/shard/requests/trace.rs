@@ -26,6 +26,8 @@ use recording::Recording;
 const MAX_LOOKUPS: usize = 1024;
 /// How long after a script its key is read.
 const SCRIPT_TIME: Duration = Duration::from_millis(20);
+/// A key without a value is read so often, or a script that creates it slowly would count as a deletion.
+const MAX_SCRIPT_READS: usize = 100;
 
 pub(super) struct Tracer<E: NodeEnv> {
     context: Rc<Context<E>>,
@@ -152,13 +154,23 @@ impl<E: NodeEnv> Tracer<E> {
         let (tracer, keyspace) = (Rc::clone(self), Rc::clone(keyspace));
         self.context.env().spawn(TaskClass::Foreground, async move {
             if !start.is_stored {
-                tracer.context.env().sleep(SCRIPT_TIME).await;
+                tracer.wait_for_script(&keyspace, &engine_key).await;
             }
             if let Ok(stored) = keyspace.tree.get(&engine_key).await {
                 tracer.record_value(&keyspace, &start, stored.as_deref());
             }
             tracer.lookups.update(|count| count - 1);
         });
+    }
+
+    async fn wait_for_script(&self, keyspace: &OpenKeyspace<E>, engine_key: &[u8]) {
+        for _ in 0..MAX_SCRIPT_READS {
+            self.context.env().sleep(SCRIPT_TIME).await;
+            let has_room = self.lookups.get() < MAX_LOOKUPS / 2;
+            if !has_room || !matches!(keyspace.tree.get(engine_key).await, Ok(None)) {
+                return;
+            }
+        }
     }
 
     fn record_value(&self, keyspace: &OpenKeyspace<E>, start: &TraceRecord, stored: Option<&[u8]>) {
