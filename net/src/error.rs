@@ -78,39 +78,75 @@ pub enum ErrorCode {
 }
 
 /// Code, number on the wire and text.
-const ERROR_CODES: &[(ErrorCode, u16, &str)] = &[
-    (ErrorCode::BadFrame, ERROR_BIT | 1, "malformed frame"),
-    (ErrorCode::UnsupportedVersion, ERROR_BIT | 2, "unsupported protocol version"),
-    (ErrorCode::UnknownOp, ERROR_BIT | 3, "unknown operation"),
-    (ErrorCode::HelloRequired, ERROR_BIT | 4, "HELLO required first"),
-    (ErrorCode::FrameTooLarge, ERROR_BIT | 5, "frame too large"),
-    (ErrorCode::KeyTooLarge, ERROR_BIT | 6, "key too large"),
-    (ErrorCode::ValueTooLarge, ERROR_BIT | 7, "value too large"),
-    (ErrorCode::InvalidArgument, ERROR_BIT | 8, "invalid argument"),
-    (ErrorCode::Unsupported, ERROR_BIT | 9, "not supported by this node"),
-    (ErrorCode::BadContext, ERROR_BIT | 10, "invalid context"),
-    (ErrorCode::BadCursor, ERROR_BIT | 11, "invalid cursor"),
-    (ErrorCode::Busy, ERROR_BIT | RETRYABLE_BIT | 12, "busy, not applied"),
-    (ErrorCode::TooManyInFlight, ERROR_BIT | RETRYABLE_BIT | 13, "too many requests in flight"),
-    (ErrorCode::DeadlineExceeded, ERROR_BIT | RETRYABLE_BIT | 14, "deadline exceeded, not applied"),
-    (ErrorCode::ShuttingDown, ERROR_BIT | RETRYABLE_BIT | 15, "shutting down, not applied"),
-    (ErrorCode::DiskFull, ERROR_BIT | 16, "disk full, not applied"),
-    (ErrorCode::InDoubt, ERROR_BIT | IN_DOUBT_BIT | 17, "in doubt, possibly applied"),
-    (ErrorCode::Corruption, ERROR_BIT | 18, "stored data is corrupt"),
-    (ErrorCode::Internal, ERROR_BIT | IN_DOUBT_BIT | 19, "internal error, possibly applied"),
+const ERROR_CODES: &[(ErrorCode, u16, &str, &str)] = &[
+    (ErrorCode::BadFrame, ERROR_BIT | 1, "bad_frame", "malformed frame"),
+    (
+        ErrorCode::UnsupportedVersion,
+        ERROR_BIT | 2,
+        "unsupported_version",
+        "unsupported protocol version",
+    ),
+    (ErrorCode::UnknownOp, ERROR_BIT | 3, "unknown_op", "unknown operation"),
+    (ErrorCode::HelloRequired, ERROR_BIT | 4, "hello_required", "HELLO required first"),
+    (ErrorCode::FrameTooLarge, ERROR_BIT | 5, "frame_too_large", "frame too large"),
+    (ErrorCode::KeyTooLarge, ERROR_BIT | 6, "key_too_large", "key too large"),
+    (ErrorCode::ValueTooLarge, ERROR_BIT | 7, "value_too_large", "value too large"),
+    (ErrorCode::InvalidArgument, ERROR_BIT | 8, "invalid_argument", "invalid argument"),
+    (ErrorCode::Unsupported, ERROR_BIT | 9, "unsupported", "not supported by this node"),
+    (ErrorCode::BadContext, ERROR_BIT | 10, "bad_context", "invalid context"),
+    (ErrorCode::BadCursor, ERROR_BIT | 11, "bad_cursor", "invalid cursor"),
+    (ErrorCode::Busy, ERROR_BIT | RETRYABLE_BIT | 12, "busy", "busy, not applied"),
+    (
+        ErrorCode::TooManyInFlight,
+        ERROR_BIT | RETRYABLE_BIT | 13,
+        "too_many_in_flight",
+        "too many requests in flight",
+    ),
+    (
+        ErrorCode::DeadlineExceeded,
+        ERROR_BIT | RETRYABLE_BIT | 14,
+        "deadline_exceeded",
+        "deadline exceeded, not applied",
+    ),
+    (
+        ErrorCode::ShuttingDown,
+        ERROR_BIT | RETRYABLE_BIT | 15,
+        "shutting_down",
+        "shutting down, not applied",
+    ),
+    (ErrorCode::DiskFull, ERROR_BIT | 16, "disk_full", "disk full, not applied"),
+    (ErrorCode::InDoubt, ERROR_BIT | IN_DOUBT_BIT | 17, "in_doubt", "in doubt, possibly applied"),
+    (ErrorCode::Corruption, ERROR_BIT | 18, "corruption", "stored data is corrupt"),
+    (
+        ErrorCode::Internal,
+        ERROR_BIT | IN_DOUBT_BIT | 19,
+        "internal",
+        "internal error, possibly applied",
+    ),
     (
         ErrorCode::NotEnoughReplicas,
         ERROR_BIT | RETRYABLE_BIT | 20,
+        "not_enough_replicas",
         "not enough replicas, not applied",
     ),
-    (ErrorCode::UnknownKeyspace, ERROR_BIT | RETRYABLE_BIT | 21, "unknown keyspace, not applied"),
-    (ErrorCode::TooOld, ERROR_BIT | IN_DOUBT_BIT | 22, "too old, possibly applied before"),
-    (ErrorCode::Changed, ERROR_BIT | 23, "changed since it was read, not applied"),
-    (ErrorCode::WrongType, ERROR_BIT | 24, "wrong type, not applied"),
-    (ErrorCode::PositionTooOld, ERROR_BIT | 26, "position too old"),
-    (ErrorCode::NoFeed, ERROR_BIT | 27, "keyspace has no feed"),
-    (ErrorCode::Unauthenticated, ERROR_BIT | 30, "not authenticated"),
-    (ErrorCode::Denied, ERROR_BIT | 31, "permission denied"),
+    (
+        ErrorCode::UnknownKeyspace,
+        ERROR_BIT | RETRYABLE_BIT | 21,
+        "unknown_keyspace",
+        "unknown keyspace, not applied",
+    ),
+    (
+        ErrorCode::TooOld,
+        ERROR_BIT | IN_DOUBT_BIT | 22,
+        "too_old",
+        "too old, possibly applied before",
+    ),
+    (ErrorCode::Changed, ERROR_BIT | 23, "changed", "changed since it was read, not applied"),
+    (ErrorCode::WrongType, ERROR_BIT | 24, "wrong_type", "wrong type, not applied"),
+    (ErrorCode::PositionTooOld, ERROR_BIT | 26, "position_too_old", "position too old"),
+    (ErrorCode::NoFeed, ERROR_BIT | 27, "no_feed", "keyspace has no feed"),
+    (ErrorCode::Unauthenticated, ERROR_BIT | 30, "unauthenticated", "not authenticated"),
+    (ErrorCode::Denied, ERROR_BIT | 31, "denied", "permission denied"),
 ];
 
 impl ErrorCode {
@@ -121,12 +157,12 @@ impl ErrorCode {
         ERROR_CODES
             .iter()
             .find(|(code, ..)| *code == self)
-            .map_or(ERROR_BIT, |(_, number, _)| *number)
+            .map_or(ERROR_BIT, |(_, number, ..)| *number)
     }
 
     /// Maps a number this version does not know to [`ErrorCode::Unknown`].
     pub fn from_u16(number: u16) -> Self {
-        let row = ERROR_CODES.iter().find(|(_, row_number, _)| *row_number == number);
+        let row = ERROR_CODES.iter().find(|(_, row_number, ..)| *row_number == number);
         row.map_or(ErrorCode::Unknown(number), |(code, ..)| *code)
     }
 
@@ -144,6 +180,12 @@ impl ErrorCode {
     pub fn text(self) -> &'static str {
         let row = ERROR_CODES.iter().find(|(code, ..)| *code == self);
         row.map_or("unknown error code", |(.., text)| text)
+    }
+
+    /// A name for programs, such as `too_old`.
+    pub fn name(self) -> &'static str {
+        let row = ERROR_CODES.iter().find(|(code, ..)| *code == self);
+        row.map_or("unknown", |(_, _, name, _)| name)
     }
 
     /// All codes of this version.

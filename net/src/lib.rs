@@ -47,3 +47,6 @@ pub const MIN_VERSION: u8 = 1;
 
 /// Default port for clients.
 pub const DEFAULT_PORT: u16 = 4720;
+
+/// The error of a touch without a lifetime.
+const TOUCH_NEEDS_TTL: &str = "the key has a plain value: give its touch a time to live";

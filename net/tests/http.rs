@@ -166,7 +166,7 @@ fn reads_return_one_value_all_siblings_or_none() {
     let versions = json!([{"value": "a"}, {"value": "/w==", "encoding": "base64"}]);
     let both = json!({"versions": versions, "context": context});
     assert_eq!(parse_response(&get("", &[b"a", b"\xff"])), (300, both));
-    let none = json!({"error": "the key has no value", "context": context});
+    let none = json!({"error": "the key has no value", "code": "not_found", "context": context});
     assert_eq!(parse_response(&get("", &[])), (404, none));
     let raw = get("Accept: application/octet-stream\r\n", &[b"a"]);
     assert!(raw.contains(&format!("\r\nContext: {context}\r\n")) && raw.ends_with("\r\n\r\na"));

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use coronet_net::codec::{
-    ChangedKey, ConditionalReply, ErrorReply, GetReplyWriter, ListEntry, ListPageWriter, PutReply,
-    ReplySibling, Request, WatchPage,
+    ChangedKey, ConditionalReply, ErrorReply, GetReplyWriter, ListEntry, ListPageWriter,
+    MultiGetWriter, PutReply, ReplySibling, Request, WatchPage,
 };
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
@@ -39,6 +39,16 @@ fn resolve_ref<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
     }
 }
 
+/// The variants of a `oneOf` whose fields the object has.
+fn match_variants<'a>(document: &'a Value, variants: &'a [Value], value: &Value) -> Vec<&'a Value> {
+    let fits = |schema: &&Value| {
+        let mut required = schema["required"].as_array().unwrap().iter();
+        required.all(|name| value.get(name.as_str().unwrap()).is_some())
+            && schema["properties"]["type"]["enum"][0] == value["type"]
+    };
+    variants.iter().map(|variant| resolve_ref(document, variant)).filter(fits).collect()
+}
+
 /// Checks the parts of JSON Schema that the document uses.
 fn check_schema(document: &Value, schema: &Value, value: &Value) {
     let schema = resolve_ref(document, schema);
@@ -50,12 +60,14 @@ fn check_schema(document: &Value, schema: &Value, value: &Value) {
         assert!(allowed.contains(value), "{value} is none of {allowed:?}");
         return;
     }
-    let json_type = name_json_type(value);
-    if let Some(allowed) = schema["type"].as_array() {
-        assert!(allowed.contains(&json!(json_type)), "{value} is none of {allowed:?}");
+    if let Some(variants) = schema["oneOf"].as_array() {
+        let [variant] = match_variants(document, variants, value)[..] else { panic!("{value}") };
+        return check_schema(document, variant, value);
+    }
+    if schema == true || (schema["type"].is_null() && schema["description"].is_string()) {
         return;
     }
-    assert_eq!(schema["type"], json_type, "{value}");
+    assert_eq!(schema["type"], name_json_type(value), "{value}");
     match value {
         Value::String(text) if schema["contentSchema"].is_object() => {
             let content: Value = serde_json::from_str(text).unwrap();
@@ -71,7 +83,7 @@ fn check_schema(document: &Value, schema: &Value, value: &Value) {
             for (name, field) in fields {
                 let schema =
                     schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
-                assert!(schema.is_object(), "{name} is not documented");
+                assert!(schema.is_object() || schema == true, "{name} is not documented");
                 check_schema(document, schema, field);
             }
         }
@@ -154,6 +166,14 @@ fn write_reply(body: &mut Vec<u8>, op: Op, node_reply: NodeReply<'_>) {
         (NodeReply::Error(_), _) => ErrorReply { retry_after_ms: 0, text: "text" }.write(body),
         (NodeReply::Typed(typed), _) => write_siblings(body, &[typed.encode().as_slice()], true),
         (NodeReply::Values(values), Op::Get) => write_siblings(body, values, false),
+        (NodeReply::Values(values), Op::MultiGet) => {
+            let mut results = MultiGetWriter::new(body);
+            match values {
+                [] => results.push_error(0, ErrorCode::Busy),
+                _ => push_siblings(results.push_found(0), values, false),
+            }
+            results.finish();
+        }
         (NodeReply::Values(values), Op::List) => {
             let mut page = ListPageWriter::new(body);
             for key in values {
@@ -175,15 +195,12 @@ fn write_reply(body: &mut Vec<u8>, op: Op, node_reply: NodeReply<'_>) {
 }
 
 fn write_siblings(body: &mut Vec<u8>, values: &[&[u8]], typed: bool) {
-    let mut reply = GetReplyWriter::new(body);
+    push_siblings(GetReplyWriter::new(body), values, typed);
+}
+
+fn push_siblings(mut reply: GetReplyWriter<'_>, values: &[&[u8]], typed: bool) {
     for value in values {
-        reply.push(ReplySibling {
-            hlc: Hlc(1),
-            tombstone: false,
-            typed,
-            expiry: Expiry::NEVER,
-            value,
-        });
+        reply.push(ReplySibling { hlc: Hlc(1), tombstone: false, typed, expiry: Expiry(1), value });
     }
     reply.finish(|context| context.push(1));
 }
@@ -226,6 +243,7 @@ fn list_operations(document: &Value) -> Vec<(String, String, &Value, Vec<&Value>
                     let name = format!("{{{}}}", p["name"].as_str().unwrap());
                     url.replace(&name, p["example"].as_str().unwrap())
                 });
+            let url = if url.ends_with("/values") { url + "?key=k" } else { url };
             found.push((url, method.to_uppercase(), operation, parameters));
         }
     }
@@ -263,7 +281,7 @@ fn format_request_with_body(method: &str, url: &str, headers: &str, body: &str) 
 fn documented_responses_are_those_of_the_server() {
     let document = load_document();
     let operations = list_operations(&document);
-    assert_eq!(operations.len(), 12);
+    assert_eq!(operations.len(), 14);
     for (url, method, operation, _) in operations {
         let documented = operation["responses"].as_object().unwrap();
         let values: &[&[&[u8]]] = match method.as_str() {
@@ -306,7 +324,7 @@ fn documented_parameters_are_understood() {
         let (ok, _, op) =
             send_request(&format_request(&method, &url, ""), NodeReply::Values(&[b"a"]));
         assert_eq!(ok, "200");
-        for parameter in parameters.iter().filter(|p| p["in"] != "path") {
+        for parameter in parameters.iter().filter(|p| p["required"] != true) {
             let name = parameter["name"].as_str().unwrap();
             // On a real node, these need an earlier response or exclude each other.
             let example = match name {
@@ -348,7 +366,8 @@ fn documented_mutations_are_understood() {
         assert_eq!(status.as_str(), "200", "{example}: {body}");
         assert_eq!(op, Some(Op::Mutate), "{example}: {body}");
     }
-    for name in schema["properties"].as_object().unwrap().keys() {
+    let variants = schema["oneOf"].as_array().unwrap().iter().map(|it| resolve_ref(&document, it));
+    for name in variants.flat_map(|variant| variant["properties"].as_object().unwrap().keys()) {
         assert!(
             examples.iter().any(|example| example.get(name).is_some()),
             "no example has {name}"
@@ -368,14 +387,14 @@ fn documented_data_types_are_those_of_the_server() {
         TypedValue::Map([(b"a".to_vec(), TypedValue::Counter(1))].into()),
     ] {
         let request = format_request("GET", "/kv/k", "");
-        let (_, mut body, _) = send_request(&request, NodeReply::Typed(&typed));
+        let (_, body, _) = send_request(&request, NodeReply::Typed(&typed));
         check_schema(&document, &schemas["Value"], &body);
-        // Siblings and changes have the same fields, except for the context.
-        body.as_object_mut().unwrap().remove("context");
-        check_schema(&document, &schemas["Version"], &body);
         seen.push(body["type"].clone());
     }
-    assert_eq!(schemas["Value"]["properties"]["type"]["enum"], Value::Array(seen));
+    let variants = schemas["Value"]["oneOf"].as_array().unwrap().iter();
+    let types =
+        variants.filter_map(|it| resolve_ref(&document, it).pointer("/properties/type/enum/0"));
+    assert_eq!(Vec::from_iter(types.cloned()), seen);
 }
 
 #[test]
@@ -402,5 +421,31 @@ fn undocumented_methods_are_refused() {
                 assert_eq!(status, "405", "{method} {path}");
             }
         }
+    }
+}
+
+#[test]
+fn node_serves_the_document() {
+    let request = format_request("GET", "/openapi.json", "");
+    assert_eq!(send_request(&request, NodeReply::Values(&[])).1, load_document());
+}
+
+#[test]
+fn manual_lists_the_code_of_each_error() {
+    let manual = include_str!("../../docs/using/HTTP.md");
+    for code in ErrorCode::all() {
+        let (status, body, _) =
+            send_request(&format_request("PUT", "/kv/k", ""), NodeReply::Error(code));
+        let name = format!("`{}`", body["code"].as_str().unwrap());
+        let mut rows =
+            manual.lines().filter(|line| line.starts_with('|') && line.contains(&status));
+        let is_of_binary_protocol = matches!(
+            code,
+            ErrorCode::BadFrame
+                | ErrorCode::UnsupportedVersion
+                | ErrorCode::UnknownOp
+                | ErrorCode::HelloRequired
+        );
+        assert!(is_of_binary_protocol || rows.any(|row| row.contains(&name)), "{status} {name}");
     }
 }

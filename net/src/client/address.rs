@@ -19,6 +19,11 @@ use crate::DEFAULT_PORT;
 pub struct Addresses(Vec<String>);
 
 impl Addresses {
+    /// Finds a malformed address without connecting.
+    pub fn check(&self) -> Result<(), ClientError> {
+        self.parse().map(drop)
+    }
+
     pub(super) fn parse(&self) -> Result<Vec<Address>, ClientError> {
         match self.0.is_empty() {
             true => Err(ClientError::InvalidAddress(String::new())),
@@ -67,6 +72,12 @@ impl<S: AsRef<str>> From<Vec<S>> for Addresses {
 pub(super) struct Address {
     pub host: String,
     pub port: u16,
+}
+
+impl std::fmt::Display for Address {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}", self.host, self.port)
+    }
 }
 
 impl Address {

@@ -27,9 +27,9 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 
 use super::{
-    Addresses, ChangeBatch, ClientBuilder, ClientError, Condition, ConditionalResult, FeedStart,
-    GetResponse, Layout, ListOptions, ListedKey, MutateResponse, Position, PutResponse,
-    RequestOptions, Sibling, Topology,
+    Addresses, ChangeBatch, ClientBuilder, ClientCounters, ClientError, Condition,
+    ConditionalResult, FeedStart, GetResponse, Layout, ListOptions, ListedKey, MutateResponse,
+    Position, PutResponse, RequestOptions, Sibling, Topology,
 };
 use crate::Mutation;
 use crate::codec::{KeyspaceInfo, RouteReply, StatsReply};
@@ -129,6 +129,11 @@ impl Client {
     /// Data cores, partitions and limits of the node this client connected to first.
     pub fn layout(&self) -> Arc<Layout> {
         self.client.layout()
+    }
+
+    /// See [`super::Client::counters`].
+    pub fn counters(&self) -> ClientCounters {
+        self.client.counters()
     }
 
     /// Fetches the topology. `None` for a standalone node. See [`super::Client::topology`].

@@ -108,7 +108,8 @@ impl ClientBuilder {
     /// Longest wait for one node before the request is retried on another. Applies to requests that
     /// are safe to repeat, while another node is available. Default 2 s, and at most half of the
     /// time that the request has left. A write from 32 KiB on gets it once more for each 512 KiB or
-    /// part of them, up to half of its whole timeout or of its time to live.
+    /// part of them, up to half of its whole timeout or of its time to live. A slow read asks a
+    /// second node much earlier: after the p99 of the recent reads, and at least 1/200 of this time.
     #[must_use]
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt_timeout = timeout;

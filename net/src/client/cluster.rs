@@ -1,7 +1,7 @@
 //! The client's view of the cluster: chooses the node for each request and refreshes the topology.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -11,7 +11,9 @@ use super::address::Address;
 use super::builder::ClientBuilder;
 use super::call::Target;
 use super::clock::ServerClock;
+use super::counters::ClientCounters;
 use super::discovery::AddressBook;
+use super::hedge::Hedging;
 use super::host::{Instant, spawn};
 use super::layout::Layout;
 use super::node::Node;
@@ -217,6 +219,8 @@ pub(super) struct Cluster {
     /// Every address at which the cluster was ever reachable.
     pub(super) addresses: AddressBook,
     pub(super) clock: ServerClock,
+    pub(super) counters: ClientCounters<AtomicU64>,
+    pub(super) hedging: Mutex<Hedging>,
     /// Layout of the contact when the client connected.
     initial_layout: Arc<Layout>,
     view: RwLock<Arc<ClusterView>>,
@@ -239,8 +243,10 @@ impl Cluster {
                         addresses.learn_addresses(topology);
                     }
                     return Ok(Self {
+                        hedging: Mutex::new(Hedging::new(settings.attempt_timeout)),
                         settings,
                         addresses,
+                        counters: ClientCounters::default(),
                         clock: ServerClock::default(),
                         initial_layout,
                         view: RwLock::new(Arc::new(view)),
@@ -294,7 +300,15 @@ impl Cluster {
             return Ok(Arc::clone(&current));
         }
         let view = Arc::new(ClusterView::new(Arc::clone(contact), topology, &current)?);
-        *current = Arc::clone(&view);
+        let previous = std::mem::replace(&mut *current, Arc::clone(&view));
+        drop(current);
+        if (previous.epoch(), previous.alive) != (view.epoch(), view.alive) {
+            let (alive, nodes) = (view.alive, view.members.len());
+            tracing::info!(
+                "{alive} of {nodes} nodes are up, with {}",
+                view.epoch().unwrap_or_default()
+            );
+        }
         Ok(view)
     }
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use coronet_ring::PartitionId;
 use tokio::task::JoinHandle;
 
-use super::ClientError;
-use super::call::{ClientInner, Target};
-use super::link::{Replies, Reply};
+use super::call::{ClientInner, Target, check_size};
+use super::link::Reply;
 use super::options::ListOptions;
 use super::types::ListedKey;
+use super::{Client, ClientError};
 use crate::codec::{ListBody, ListPage, Request};
 use crate::limits::{MAX_LIST_PAGE_ENTRIES, MAX_LIST_PAGES};
 
@@ -66,13 +66,28 @@ impl Position {
 }
 
 /// Reply to one LIST request: one or more pages.
-type Batch = Result<Replies, ClientError>;
+type Batch = Result<VecDeque<Page>, ClientError>;
 
+/// Part of a listing. A page without keys need not be the last.
 #[derive(Debug)]
-struct Page {
-    keys: VecDeque<ListedKey>,
+pub struct Page {
+    /// Sorted within each partition.
+    pub keys: VecDeque<ListedKey>,
     /// Where the next page starts; `None` after the last one.
-    next: Option<Position>,
+    pub next: Option<Position>,
+}
+
+impl Client {
+    /// Fetches only the page at the [start](ListOptions::resume_from) of a listing.
+    pub async fn list_page(
+        &self,
+        prefix: &[u8],
+        options: ListOptions,
+    ) -> Result<Page, ClientError> {
+        let options = options.pages_per_request(1);
+        let mut pages = fetch_pages(&self.inner, prefix, &options.start, &options).await?;
+        pages.pop_back().ok_or_else(|| ClientError::Protocol("LIST reply has no page".to_owned()))
+    }
 }
 
 /// Keys with a common prefix, from [`Client::list`](super::Client::list).
@@ -112,8 +127,6 @@ pub struct Listing {
 
 impl Listing {
     pub(super) fn new(inner: Arc<ClientInner>, prefix: &[u8], mut options: ListOptions) -> Self {
-        options.page_size = options.page_size.clamp(1, MAX_LIST_PAGE_ENTRIES);
-        options.pages_per_request = options.pages_per_request.clamp(1, MAX_LIST_PAGES);
         let start = std::mem::take(&mut options.start);
         Self {
             inner,
@@ -141,7 +154,7 @@ impl Listing {
                 continue;
             }
             let Some(from) = self.after.clone() else { return Ok(None) };
-            self.fetch_pages(from).await?;
+            self.await_pages(from).await?;
         }
     }
 
@@ -152,26 +165,18 @@ impl Listing {
     }
 
     /// Waits for the pages that start at `from`, then prefetches the next ones.
-    async fn fetch_pages(&mut self, from: Position) -> Result<(), ClientError> {
+    async fn await_pages(&mut self, from: Position) -> Result<(), ClientError> {
         if self.fetching.is_none() {
-            self.fetching = Some(self.spawn_request(from.clone()));
+            self.fetching = Some(self.spawn_request(from));
         }
         // Awaited in place, so that the request survives if the caller drops this future.
         let Some(task) = &mut self.fetching else { return Ok(()) };
         let joined = task.await;
         self.fetching = None;
         // The task is canceled only when its runtime shuts down.
-        let replies =
+        self.pages =
             joined.unwrap_or(Err(ClientError::ConnectionLost { possibly_applied: false }))?;
-        self.pages = replies.frames().map(decode_page).collect::<Result<_, _>>()?;
         let next = self.pages.back().and_then(|page| page.next.clone());
-        if next.as_ref() == Some(&from) {
-            self.pages.clear();
-            return Err(ClientError::Protocol(format!(
-                "LIST cursor does not advance in partition {}: report this bug",
-                from.partition.0
-            )));
-        }
         self.fetching = next.map(|next| self.spawn_request(next));
         Ok(())
     }
@@ -180,16 +185,32 @@ impl Listing {
         let inner = Arc::clone(&self.inner);
         let prefix = Arc::clone(&self.prefix);
         let options = self.options.clone();
-        tokio::spawn(async move {
-            let request = Request::List(ListBody {
-                page_limit: options.page_size,
-                credit: options.pages_per_request,
-                prefix: &prefix,
-                cursor: &from.cursor,
-            });
-            inner.call(Target::Partition(from.partition), &request, &options.request).await
-        })
+        tokio::spawn(async move { fetch_pages(&inner, &prefix, &from, &options).await })
     }
+}
+
+async fn fetch_pages(
+    inner: &ClientInner,
+    prefix: &[u8],
+    from: &Position,
+    options: &ListOptions,
+) -> Batch {
+    check_size("prefix", prefix.len(), 0, inner.layout().limits().max_key)?;
+    let request = Request::List(ListBody {
+        page_limit: options.page_size.clamp(1, MAX_LIST_PAGE_ENTRIES),
+        credit: options.pages_per_request.clamp(1, MAX_LIST_PAGES),
+        prefix,
+        cursor: &from.cursor,
+    });
+    let replies = inner.call(Target::Partition(from.partition), &request, &options.request).await?;
+    let pages = replies.frames().map(decode_page).collect::<Batch>()?;
+    if pages.back().is_some_and(|page| page.next.as_ref() == Some(from)) {
+        return Err(ClientError::Protocol(format!(
+            "LIST cursor does not advance in partition {}: report this bug",
+            from.partition.0
+        )));
+    }
+    Ok(pages)
 }
 
 impl Drop for Listing {

@@ -44,6 +44,9 @@
 //! even when another node coordinates the retry, so readers see a retried write once. After the
 //! last attempt, [`ClientError::possibly_applied`] reports whether the write may have been applied.
 //!
+//! A read that takes longer than 99 % of the recent ones also asks a second node. The client reports
+//! failures through `tracing`, and has [counters](Client::counters).
+//!
 //! # Discovery
 //!
 //! The client refreshes its view of the cluster in the background while it is in use. If no known
@@ -60,14 +63,17 @@
 #![deny(missing_docs)]
 
 mod address;
+mod attempt;
 pub mod blocking;
 mod builder;
 mod call;
 mod clock;
 mod cluster;
 mod conditional;
+mod counters;
 mod discovery;
 mod error;
+mod hedge;
 pub mod host;
 mod keyspace;
 mod layout;
@@ -106,16 +112,18 @@ use crate::codec::{
 pub use address::Addresses;
 pub use builder::ClientBuilder;
 pub use conditional::{Condition, ConditionalResult};
+pub use counters::ClientCounters;
 pub use error::ClientError;
 pub use layout::Layout;
-pub use list::{Listing, Position};
+pub use list::{Listing, Page, Position};
 pub use mutate::MutateResponse;
 pub use options::{ListOptions, RequestOptions};
 pub use raw::RawReply;
 pub use salted::SaltedKey;
 pub use topology::Topology;
 pub use types::{GetResponse, ListedKey, PutResponse, ReplyInfo, Sibling};
-pub use watch::{Change, ChangeBatch, FeedStart, Watch};
+pub use update::Update;
+pub use watch::{Change, ChangeBatch, ChangePage, FeedStart, Watch};
 
 use call::{ClientInner, Target};
 use host::Instant;
@@ -562,6 +570,13 @@ impl Client {
             let text = format!("PING reply differs from the {sent} bytes sent: report this bug");
             return Err(ClientError::Protocol(text));
         }
+        Ok(started.elapsed())
+    }
+
+    /// Returns the time until any node has responded.
+    pub async fn ping_any(&self) -> Result<Duration, ClientError> {
+        let started = Instant::now();
+        self.inner.call(Target::AnyNode, &Request::Ping(b""), &RequestOptions::default()).await?;
         Ok(started.elapsed())
     }
 

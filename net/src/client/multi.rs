@@ -1,7 +1,8 @@
 //! Reads many keys at once.
 //!
 //! On a standalone node the keys are grouped into one MULTI_GET per core. In a cluster each key has
-//! its own GET, which is routed to a replica of that key and retried independently.
+//! its own GET, which is routed to a replica of that key and retried independently. So has a
+//! key that a MULTI_GET has refused as busy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use super::link::Replies;
 use super::options::RequestOptions;
 use super::types::{GetResponse, ReplyInfo};
 use super::{Client, ClientError};
+use crate::ErrorCode;
 use crate::codec::{KeyListBuf, MultiGetResults, Request};
 use crate::limits::MAX_MULTI_GET_KEYS;
 
@@ -44,7 +46,7 @@ pub(super) async fn multi_get<K: AsRef<[u8]>>(
         })
         .collect();
     if inner.cluster().view().is_clustered() {
-        get_each_key(inner, keys, options, &mut results).await;
+        get_each_key(inner, keys, 0..keys.len(), options, &mut results).await;
         return results;
     }
     let mut tasks = JoinSet::new();
@@ -57,29 +59,34 @@ pub(super) async fn multi_get<K: AsRef<[u8]>>(
             (batch.positions, replies)
         });
     }
+    let mut busy = Vec::new();
     while let Some(joined) = tasks.join_next().await {
         // The keys of a task that panicked or was canceled retain their initial error.
         let Ok((positions, replies)) = joined else { continue };
         let filled =
             replies.and_then(|replies| fill_results(inner, &replies, &positions, &mut results));
-        if let Err(error) = filled {
-            for position in positions {
-                results[position] = Err(error.clone());
-            }
+        let is_busy = |at: &&usize| {
+            results[**at].as_ref().is_err_and(|it| it.code() == Some(ErrorCode::Busy))
+        };
+        match filled {
+            Ok(()) => busy.extend(positions.iter().filter(is_busy)),
+            Err(error) => positions.iter().for_each(|at| results[*at] = Err(error.clone())),
         }
     }
+    get_each_key(inner, keys, busy, options, &mut results).await;
     results
 }
 
-/// Sends a GET for each key, up to [`MAX_CONCURRENT_GETS`] at a time.
+/// Sends a GET for the key at each position, up to [`MAX_CONCURRENT_GETS`] at a time.
 async fn get_each_key<K: AsRef<[u8]>>(
     inner: &Arc<ClientInner>,
     keys: &[K],
+    positions: impl IntoIterator<Item = usize>,
     options: &RequestOptions,
     results: &mut [Result<GetResponse, ClientError>],
 ) {
     let mut tasks = JoinSet::new();
-    for (position, key) in keys.iter().map(AsRef::as_ref).enumerate() {
+    for position in positions {
         if tasks.len() >= MAX_CONCURRENT_GETS
             && let Some(Ok((position, result))) = tasks.join_next().await
         {
@@ -87,7 +94,7 @@ async fn get_each_key<K: AsRef<[u8]>>(
         }
         let client = Client { inner: Arc::clone(inner) };
         let options = options.clone();
-        let key = key.to_vec();
+        let key = keys[position].as_ref().to_vec();
         tasks.spawn(async move { (position, client.get_with(&key, &options).await) });
     }
     while let Some(joined) = tasks.join_next().await {

@@ -1,6 +1,7 @@
 //! One node: its address, its layout, and one connection per data core.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -53,6 +54,8 @@ pub(super) struct Node {
     layout: Mutex<Option<Arc<Layout>>>,
     links: Mutex<BTreeMap<CoreId, Arc<LinkSlot>>>,
     backoff_until: Mutex<Option<Instant>>,
+    /// When another node last answered a read for which this one had sent nothing.
+    silent_at: Mutex<Option<Instant>>,
     has_lost_connection: AtomicBool,
     pub probe: Mutex<Probe>,
 }
@@ -68,6 +71,7 @@ impl Node {
             layout: Mutex::default(),
             links: Mutex::default(),
             backoff_until: Mutex::default(),
+            silent_at: Mutex::default(),
             has_lost_connection: AtomicBool::default(),
             probe: Mutex::default(),
         }
@@ -91,6 +95,7 @@ impl Node {
             layout: Mutex::new(Some(Arc::clone(&layout))),
             links: Mutex::new(BTreeMap::from([(core, Arc::new(slot))])),
             backoff_until: Mutex::default(),
+            silent_at: Mutex::default(),
             has_lost_connection: AtomicBool::default(),
             probe: Mutex::default(),
         };
@@ -112,6 +117,21 @@ impl Node {
     /// Whether the node failed within the last [`NODE_FAILURE_BACKOFF`].
     pub fn is_backed_off(&self) -> bool {
         lock(&self.backoff_until).is_some_and(|until| Instant::now() < until)
+    }
+
+    pub fn mark_silent(&self) {
+        *lock(&self.silent_at) = Some(Instant::now());
+    }
+
+    /// Whether it was marked within the last [`NODE_FAILURE_BACKOFF`], and has sent nothing since.
+    pub fn is_silent(&self) -> bool {
+        let age = lock(&self.silent_at).map(Instant::elapsed);
+        age.is_some_and(|age| age < NODE_FAILURE_BACKOFF && !self.has_received_within(age))
+    }
+
+    pub fn has_received_within(&self, time: Duration) -> bool {
+        let links = lock(&self.links);
+        links.values().filter_map(|slot| slot.current_link()).any(|it| it.has_received_within(time))
     }
 
     /// Whether the last failure was a broken connection, so that a new one may work.
@@ -236,6 +256,14 @@ fn to_connect_error(address: &Address, port: u16, source: std::io::Error) -> Cli
     }
 }
 
+fn check_plain_login(hello: &Hello<'_>, node: IpAddr) -> std::io::Result<()> {
+    if hello.credentials.is_none() || node.is_loopback() {
+        return Ok(());
+    }
+    let text = "a password is sent to other machines only over TLS: enable TLS";
+    Err(std::io::Error::new(std::io::ErrorKind::InvalidData, text))
+}
+
 /// Opens a connection and requests `core`. Returns the node's layout and the core that serves the
 /// connection.
 async fn open_link(
@@ -260,13 +288,11 @@ async fn open_link(
                 let stream = encrypt_stream(config, &address.host, stream).await.map_err(failed)?;
                 Link::open(stream, &hello, settings.max_in_flight).await?
             }
-            None if hello.credentials.is_some()
-                && !stream.peer_addr().map_err(failed)?.ip().is_loopback() =>
-            {
-                let text = "a password is sent to other machines only over TLS: enable TLS";
-                return Err(failed(std::io::Error::new(std::io::ErrorKind::InvalidData, text)));
+            None => {
+                check_plain_login(&hello, stream.peer_addr().map_err(failed)?.ip())
+                    .map_err(failed)?;
+                Link::open(stream, &hello, settings.max_in_flight).await?
             }
-            None => Link::open(stream, &hello, settings.max_in_flight).await?,
         };
         Ok((link, Layout::new(&reply)?, reply.core))
     };
@@ -277,5 +303,18 @@ async fn open_link(
         }
         Ok(opened) => opened,
         Err(_) => Err(failed(std::io::ErrorKind::TimedOut.into())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn password_is_not_sent_to_another_machine_without_tls() {
+        let settings = ClientBuilder::new().password("shop", "secret");
+        let check =
+            |ip: [u8; 4]| check_plain_login(&build_hello(&settings, CoreId::ANY), ip.into());
+        assert!(check([127, 0, 0, 1]).is_ok() && check([192, 0, 2, 1]).is_err());
     }
 }

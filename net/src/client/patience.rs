@@ -9,6 +9,7 @@ const MIN_LARGE_BYTES: usize = 32 << 10;
 /// Such a write gets a further attempt timeout for so many bytes, or a part of them.
 const BYTES_PER_ATTEMPT_TIMEOUT: usize = 512 << 10;
 
+#[derive(Clone)]
 pub(super) struct Patience {
     /// A request that has only waited gives up after this: with less time it would likely time out.
     pub max_wait: Duration,

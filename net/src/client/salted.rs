@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::token::TokenGenerator;
-use super::{Client, ClientError, GetResponse, PutResponse, RequestOptions, Sibling};
+use super::{Client, ClientError, GetResponse, PutResponse, RequestOptions, Sibling, Update};
 
 /// A key that is written more often than one core can handle, stored as the keys `key#0`, `key#1`,
 /// …, which fall into different partitions.
@@ -68,6 +68,11 @@ impl SaltedKey {
         merge: impl FnMut(&[Sibling]) -> Option<Vec<u8>>,
     ) -> Result<GetResponse, ClientError> {
         self.client.update_with(self.pick_next_key(), &self.options, merge).await
+    }
+
+    /// Like [`update`](Self::update), in steps.
+    pub async fn start_update(&self) -> Result<Update, ClientError> {
+        self.client.start_update(self.pick_next_key(), &self.options).await
     }
 
     /// The value that was written last, by the clocks of the nodes.

@@ -62,6 +62,11 @@ impl Topology {
         Some(self.locate_key(key)?.partition)
     }
 
+    /// The replicas of each subpartition, the preferred one first.
+    pub fn preference_lists(&self) -> impl Iterator<Item = Vec<NodeId>> {
+        self.table.iter().flat_map(PlacementTable::subpartitions).map(|at| self.preference_list(at))
+    }
+
     pub(crate) fn locate_key(&self, key: &[u8]) -> Option<Subpartition> {
         Some(self.table.as_ref()?.locate_key(key))
     }

@@ -1,12 +1,13 @@
 //! Responses of the client.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use coronet_ring::{CoreId, Epoch, Hlc, NodeId};
 
 use crate::TypedValue;
 use crate::codec::{GetReply, ListEntry, PutReply};
 use crate::frame::{ReplyFlags, ReplyHeader};
+use crate::text::to_expiry_time;
 
 use super::ClientError;
 use super::link::Replies;
@@ -21,7 +22,7 @@ use super::link::Replies;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReplyInfo {
     /// Flags of the reply, such as [`SLOPPY`](ReplyFlags::SLOPPY) if a fallback replica took part.
     pub flags: ReplyFlags,
@@ -77,6 +78,8 @@ pub struct Sibling {
     pub value: Vec<u8>,
     /// The counter, set, register or map that `value` encodes; `None` for plain bytes.
     pub typed: Option<TypedValue>,
+    /// When the value expires, by the clock of the cluster; `None` for never.
+    pub expires_at: Option<SystemTime>,
 }
 
 /// Result of a read.
@@ -117,6 +120,7 @@ impl GetResponse {
                 tombstone: sibling.tombstone,
                 value: sibling.value.to_vec(),
                 typed: sibling.decode_typed_value(),
+                expires_at: to_expiry_time(sibling.expiry),
             })
             .collect();
         Self { siblings, context, info }

@@ -17,6 +17,50 @@ const MAX_UPDATE_ROUNDS: u32 = 8;
 /// clients separate.
 const INITIAL_CONFLICT_BACKOFF: Duration = Duration::from_millis(2);
 
+/// [`Client::update`] in steps, for a merge that is no plain function.
+#[derive(Debug, Clone)]
+pub struct Update {
+    client: Client,
+    key: Vec<u8>,
+    options: RequestOptions,
+    current: GetResponse,
+    /// The result if nothing is written: no replica has confirmed that the key has no value.
+    refusal: Option<ClientError>,
+    round: u32,
+    has_written: bool,
+}
+
+impl Update {
+    /// `None` once the update is complete.
+    pub fn siblings_to_merge(&self) -> Option<&[Sibling]> {
+        let is_settled = self.current.siblings.len() <= 1 || self.round >= MAX_UPDATE_ROUNDS;
+        (!self.has_written || !is_settled).then_some(&self.current.siblings)
+    }
+
+    /// Replaces those siblings, and reads the key again.
+    pub async fn write(mut self, value: &[u8]) -> Result<Self, ClientError> {
+        let put = self.options.clone().context(self.current.context);
+        match self.client.put_with(&self.key, value, &put).await {
+            Ok(_) => self.has_written = true,
+            // The siblings changed since they were read: read them again.
+            Err(error) if is_conflict(&error) && self.round < MAX_UPDATE_ROUNDS => {}
+            Err(error) => return Err(error.with_earlier_doubt(self.has_written)),
+        }
+        if let Some(doublings) = self.round.checked_sub(1) {
+            sleep(self.client.inner.add_jitter(INITIAL_CONFLICT_BACKOFF * (1 << doublings))).await;
+        }
+        let reread = self.client.read_like_write(&self.key, &self.options).await;
+        self.current = reread.map_err(|error| error.with_earlier_doubt(self.has_written))?;
+        self.current.siblings.retain(|sibling| !sibling.tombstone);
+        Ok(Update { refusal: None, round: self.round + 1, ..self })
+    }
+
+    /// Returns the last state of the key.
+    pub fn finish(self) -> Result<GetResponse, ClientError> {
+        self.refusal.map_or(Ok(self.current), Err)
+    }
+}
+
 impl Client {
     /// Reads a key, merges its siblings into one value with `merge`, and writes that value in their
     /// place. Returns the final state of the key.
@@ -80,35 +124,24 @@ impl Client {
         options: &RequestOptions,
         mut merge: impl FnMut(&[Sibling]) -> Option<Vec<u8>>,
     ) -> Result<GetResponse, ClientError> {
-        let options = options.for_update();
-        let mut has_written = false;
-        let mut backoff = INITIAL_CONFLICT_BACKOFF;
-        let mut round = 0;
-        let (mut current, mut refusal) = self.read_for_update(key, &options).await?;
-        loop {
-            current.siblings.retain(|sibling| !sibling.tombstone);
-            if has_written && (current.siblings.len() <= 1 || round >= MAX_UPDATE_ROUNDS) {
-                return Ok(current);
-            }
-            let Some(value) = merge(&current.siblings) else {
-                return refusal.map_or(Ok(current), Err);
-            };
-            refusal = None;
-            let put = options.clone().context(current.context);
-            match self.put_with(key, &value, &put).await {
-                Ok(_) => has_written = true,
-                // The siblings changed since they were read: read them again.
-                Err(error) if is_conflict(&error) && round < MAX_UPDATE_ROUNDS => {}
-                Err(error) => return Err(error.with_earlier_doubt(has_written)),
-            }
-            if round > 0 {
-                sleep(self.inner.add_jitter(backoff)).await;
-                backoff *= 2;
-            }
-            round += 1;
-            let reread = self.read_like_write(key, &options).await;
-            current = reread.map_err(|error| error.with_earlier_doubt(has_written))?;
+        let mut update = self.start_update(key, options).await?;
+        while let Some(value) = update.siblings_to_merge().and_then(&mut merge) {
+            update = update.write(&value).await?;
         }
+        update.finish()
+    }
+
+    /// Reads the key for an [`Update`].
+    pub async fn start_update(
+        &self,
+        key: &[u8],
+        options: &RequestOptions,
+    ) -> Result<Update, ClientError> {
+        let options = options.for_update();
+        let (mut current, refusal) = self.read_for_update(key, &options).await?;
+        current.siblings.retain(|sibling| !sibling.tombstone);
+        let (client, key) = (self.clone(), key.to_vec());
+        Ok(Update { client, key, options, current, refusal, round: 0, has_written: false })
     }
 
     /// Repeats a refused read at the level `available` if the keyspace writes at that level.

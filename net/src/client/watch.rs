@@ -7,9 +7,12 @@ use coronet_ring::{Conflicts, Hlc, ObjectRef, PartitionId};
 
 use super::call::{Target, check_size};
 use super::link::Replies;
-use super::{Client, ClientError, RequestOptions, Sibling};
+use super::{Client, ClientError, GetResponse, ReplyInfo, RequestOptions, Sibling};
 use crate::TypedValue;
-use crate::codec::{ChangeFormat, ChangedKey, Request, WatchBody, WatchPage};
+use crate::codec::{
+    ChangeFormat, ChangedKey, DecodeError, GetReply, Request, WatchBody, WatchPage,
+};
+use crate::text::to_expiry_time;
 
 /// Where a [`Watch`] begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +51,7 @@ impl Change {
             tombstone: sibling.tombstone,
             value: typed.as_ref().map_or_else(|| sibling.value.to_vec(), TypedValue::encode),
             typed,
+            expires_at: to_expiry_time(sibling.expiry),
         });
         let key = changed.key.to_vec();
         Ok(Change { key, siblings: siblings.collect(), hlc, object: changed.object.to_vec() })
@@ -64,6 +68,33 @@ pub struct ChangeBatch {
     pub is_caught_up: bool,
     /// Nodes that have not responded. Changes that only they have follow when they are back.
     pub missing_nodes: u16,
+}
+
+/// The result of [`Client::read_changes`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangePage {
+    /// Each key with the time of its newest write, and what a read would have returned then.
+    pub changes: Vec<(Vec<u8>, Hlc, GetResponse)>,
+    /// After these changes.
+    pub position: Vec<u8>,
+    /// As in [`ChangeBatch`].
+    pub is_caught_up: bool,
+    /// As in [`ChangeBatch`].
+    pub missing_nodes: u16,
+}
+
+impl FeedStart {
+    fn split(&self) -> Result<(FeedOrigin, &[u8]), ClientError> {
+        Ok(match self {
+            FeedStart::Now => (FeedOrigin::Now, &[]),
+            FeedStart::Oldest => (FeedOrigin::Oldest, &[]),
+            FeedStart::At(position) => {
+                // The node would treat an empty position as a new watch and skip changes.
+                check_size("position", position.len(), 1, MAX_POSITION_BYTES as u32)?;
+                (FeedOrigin::default(), position)
+            }
+        })
+    }
 }
 
 /// A consumer of the change feed, from [`Client::watch`]. The nodes store nothing for it.
@@ -101,18 +132,43 @@ impl Client {
             repeats: RepeatFilter::default(),
             partition: self.layout().locate(prefix).0,
         };
-        let origin = match start {
-            FeedStart::Now => FeedOrigin::Now,
-            FeedStart::Oldest => FeedOrigin::Oldest,
-            FeedStart::At(position) => {
-                // The node would treat an empty position as a new watch and skip changes.
-                check_size("position", position.len(), 1, MAX_POSITION_BYTES as u32)?;
-                return Ok(Watch { position, ..watch });
-            }
-        };
+        let (origin, position) = start.split()?;
+        if !position.is_empty() {
+            return Ok(Watch { position: position.to_vec(), ..watch });
+        }
         let replies = watch.fetch_page(origin).await?;
         watch.position = WatchPage::decode(&replies.last.body)?.position.to_vec();
         Ok(watch)
+    }
+
+    /// Returns the changes after a position, with their contexts; waits up to 1 s for one. Another start
+    /// yields only a first position. It remembers nothing, so it returns more repeats than a [`Watch`].
+    pub async fn read_changes(
+        &self,
+        prefix: &[u8],
+        start: &FeedStart,
+    ) -> Result<ChangePage, ClientError> {
+        let (origin, position) = start.split()?;
+        let (format, wait_ms) = (ChangeFormat::GetReply, WatchBody::MAX_WAIT_MS);
+        let request = Request::Watch(WatchBody { origin, format, wait_ms, prefix, position });
+        // A fixed coordinator might be cut off from the other nodes.
+        let partition = self.inner.draw_number() % u64::from(self.layout().partitions());
+        let target = Target::Partition(PartitionId(partition as u16)); // below the number of partitions
+        let replies = self.inner.call(target, &request, &RequestOptions::new()).await?;
+        let info = ReplyInfo::new(replies.node, &replies.last.header);
+        let decode = |changed: &ChangedKey<'_>| {
+            let (hlc, read) =
+                changed.object.split_first_chunk().ok_or(DecodeError::Truncated("time"))?;
+            let found = GetResponse::new(&GetReply::decode(read)?, info);
+            Ok((changed.key.to_vec(), Hlc(u64::from_le_bytes(*hlc)), found))
+        };
+        let page = WatchPage::decode(&replies.last.body)?;
+        Ok(ChangePage {
+            changes: page.changes.iter().map(decode).collect::<Result<_, DecodeError>>()?,
+            position: page.position.to_vec(),
+            is_caught_up: page.is_caught_up,
+            missing_nodes: page.missing_nodes,
+        })
     }
 }
 

@@ -20,5 +20,5 @@ pub use key::{KeyExcerpt, MaskedKey};
 pub use size::{format_bytes, format_size_setting, parse_size};
 pub use time::{
     format_duration, format_millis_setting, parse_duration, parse_lifetime, parse_seconds,
-    parse_time,
+    parse_time, to_expiry_time,
 };

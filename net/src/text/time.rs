@@ -1,6 +1,8 @@
 //! Durations and times in settings, arguments, headers, files and messages.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use coronet_ring::Expiry;
 
 use super::figures::format_exactly;
 
@@ -37,6 +39,12 @@ pub fn parse_lifetime(text: &str) -> Option<Duration> {
     let text = text.trim();
     let seconds = text.strip_suffix(".0").unwrap_or(text).parse().ok();
     seconds.map(Duration::from_secs).or_else(|| parse_duration(text))
+}
+
+/// `None` for never. A time after the year 9999, which has no text, becomes its end.
+pub fn to_expiry_time(expiry: Expiry) -> Option<SystemTime> {
+    const MAX_MILLIS: u64 = 253_402_300_799_999;
+    (expiry != Expiry::NEVER).then(|| UNIX_EPOCH + Duration::from_millis(expiry.0.min(MAX_MILLIS)))
 }
 
 /// `45 s`, `4 min 05 s`, `2 h 30 min`: for messages, so rounded down.

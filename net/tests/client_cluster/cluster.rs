@@ -1,6 +1,7 @@
 //! Scripted nodes that share a placement.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use coronet_net::client::Client;
 use coronet_net::codec::{TopologyNode, TopologyReply};
@@ -105,6 +106,12 @@ impl Cluster {
     /// A client that knows the address of one node.
     pub async fn connect(&self, at: usize) -> Client {
         Client::connect(&self.nodes[at].address).await.unwrap()
+    }
+
+    /// Like [`Self::connect`], but no delay of this machine makes a read ask a second node.
+    pub async fn connect_patient(&self, at: usize) -> Client {
+        let builder = Client::builder().attempt_timeout(Duration::from_secs(2000));
+        builder.connect(&self.nodes[at].address).await.unwrap()
     }
 
     /// A client that uses only this node.

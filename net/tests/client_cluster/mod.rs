@@ -5,6 +5,7 @@ mod cluster;
 mod cut_off;
 mod discovery;
 mod failover;
+mod hedges;
 mod retries;
 mod routing;
 mod updates;

@@ -8,7 +8,7 @@ use super::cluster::{Action, Cluster, find_replicas};
 #[tokio::test]
 async fn request_goes_to_the_first_replica_of_its_key() {
     let cluster = Cluster::start(4, |_, _| Action::Serve).await;
-    let client = cluster.connect(2).await;
+    let client = cluster.connect_patient(2).await;
     let topology = client.topology().await.unwrap().unwrap();
     assert_eq!(topology.replicas, 2);
     assert_eq!(topology.nodes.len(), 4);
@@ -40,7 +40,7 @@ async fn pinned_client_uses_only_its_node() {
 async fn dead_nodes_receive_no_requests() {
     let cluster = Cluster::start(3, |_, _| Action::Serve).await;
     cluster.announce_topology(1, &[1]);
-    let client = cluster.connect(0).await;
+    let client = cluster.connect_patient(0).await;
     for n in 0..60_u32 {
         client.put(&n.to_le_bytes(), b"v").await.unwrap();
     }
@@ -51,7 +51,7 @@ async fn dead_nodes_receive_no_requests() {
 #[tokio::test]
 async fn multi_get_sends_each_key_to_its_first_replica() {
     let cluster = Cluster::start(3, |_, _| Action::Serve).await;
-    let client = cluster.connect(0).await;
+    let client = cluster.connect_patient(0).await;
     let mut keys: Vec<Vec<u8>> = (0..600_u32).map(|n| n.to_le_bytes().to_vec()).collect();
     keys.push(Vec::new());
     let results = client.multi_get(&keys).await;

@@ -27,6 +27,7 @@ fn find_scope(command: &Command) -> Scope<'_> {
     match command {
         Command::Put(_)
         | Command::Get(_)
+        | Command::Mget(_)
         | Command::Delete(_)
         | Command::Mutate(_)
         | Command::Ls(_)
@@ -94,6 +95,6 @@ pub(super) fn has_keyspace(matches: &ArgMatches) -> bool {
     matches.value_source("in_keyspace") != Some(ValueSource::DefaultValue)
 }
 
-fn is_given(matches: &ArgMatches, option: &str) -> bool {
+pub(super) fn is_given(matches: &ArgMatches, option: &str) -> bool {
     matches.value_source(option) == Some(ValueSource::CommandLine)
 }

@@ -23,6 +23,7 @@ mod global_options;
 mod health;
 mod identity;
 mod key;
+mod key_commands;
 mod key_sort;
 mod keyspace;
 mod listing;
@@ -125,18 +126,14 @@ fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
             identity::run(command).map(ExitCode::from)
         }
         Command::Bench(args) => bench::run(addr, keyspace, args).map(ExitCode::from),
-        _ => tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|e| {
-                CliError::new(
-                    Exit::Failed,
-                    format!("cannot start the runtime: {e}; check `ulimit -n`"),
-                )
-            })?
-            .block_on(run_client(options, matches))
-            .map(ExitCode::from),
+        _ => start_runtime()?.block_on(run_client(options, matches)).map(ExitCode::from),
     }
+}
+
+fn start_runtime() -> Result<tokio::runtime::Runtime, CliError> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|e| {
+        CliError::new(Exit::Failed, format!("cannot start the runtime: {e}; check `ulimit -n`"))
+    })
 }
 
 /// Needs no connection, so a missing flag is a usage error even if the node is down.
@@ -170,20 +167,10 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
     let in_keyspace = async |request| {
         Ok::<_, CliError>(client::connect_for(addr, request).await?.keyspace(keyspace))
     };
+    if let Some(request) = key_commands::find_request(&options.command) {
+        return key_commands::run(&in_keyspace(request).await?, &options.command).await;
+    }
     match &options.command {
-        Command::Put(args) => {
-            verbs::put_value(&in_keyspace(&args.write.request).await?, args).await
-        }
-        Command::Get(args) => verbs::get_value(&in_keyspace(&args.read.request).await?, args).await,
-        Command::Delete(args) => {
-            verbs::delete_key(&in_keyspace(&args.write.request).await?, args).await
-        }
-        Command::Mutate(args) => {
-            mutate::mutate_value(&in_keyspace(&args.write.request).await?, args).await
-        }
-        Command::Ls(args) => {
-            listing::list_keys(&in_keyspace(&args.read.request).await?, args).await
-        }
         Command::Watch(args) => {
             watch::print_changes(&client::connect(addr).await?.keyspace(keyspace), args).await
         }
@@ -281,6 +268,12 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
         | Command::Wal(_)
         | Command::Manifest(_)
         | Command::Datadir(_) => unreachable!("runs without a client"),
+        Command::Put(_)
+        | Command::Get(_)
+        | Command::Mget(_)
+        | Command::Delete(_)
+        | Command::Mutate(_)
+        | Command::Ls(_) => unreachable!("has run above"),
     }
 }
 

@@ -5,9 +5,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use coronet_net::Mutation;
 use coronet_net::client::Client;
 use coronet_net::text::format_count;
-use coronet_net::{Mutation, MutationOp};
 
 use super::client::print_reply_info;
 use super::key::KeyArg;
@@ -47,7 +47,7 @@ enum OperationArg {
     AssignFields,
     /// Remove fields from a map.
     RemoveFields,
-    /// Change only the expiry, with --ttl.
+    /// Change only the expiry of any value, with --ttl.
     Touch,
 }
 
@@ -66,7 +66,7 @@ impl MutateArgs {
                 )
             }
             (OperationArg::RemoveFields, [_, ..]) => Mutation::remove_fields(operands),
-            (OperationArg::Touch, []) => MutationOp::Touch.into(),
+            (OperationArg::Touch, []) => Mutation::touch(),
             _ => {
                 return Err(CliError::usage(format!(
                     "the operation does not take {}: see `coronet mutate --help`",

@@ -59,11 +59,13 @@ pub enum Command {
     /// Print the value of a key as raw bytes, a typed value as JSON. Exits with code 3 if it has
     /// none, and with code 4 if it has several that differ.
     Get(GetArgs),
+    /// Read several keys, and print a line of JSON for each, as `get --json` does.
+    Mget(MgetArgs),
     /// Delete a key.
     #[command(visible_aliases = ["del", "rm"])]
     Delete(DeleteArgs),
-    /// Change a counter, set, register or map. Prints the new count, or how many members or fields
-    /// were added or removed.
+    /// Change a counter, set, register or map, or the expiry of any value. Prints the new count, or
+    /// how many members or fields were added or removed.
     Mutate(MutateArgs),
     /// List keys, optionally those with a prefix. They are in order only with --sorted.
     #[command(visible_alias = "list")]
@@ -235,6 +237,9 @@ pub struct PutArgs {
     /// Write only if the key has no value; otherwise print it and exit with code 9.
     #[arg(long, conflicts_with_all = ["if_unchanged", "context", "w", "sloppy"])]
     pub if_absent: bool,
+    /// Write only if the key has a value; otherwise exit with the code of a false condition.
+    #[arg(long, conflicts_with_all = ["if_absent", "if_unchanged", "context", "w", "sloppy"])]
+    pub if_present: bool,
     #[command(flatten)]
     pub unchanged: UnchangedArg,
 }
@@ -254,8 +259,9 @@ impl UnchangedArg {
 }
 
 pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
-    let ttl = coronet_net::text::parse_lifetime(text);
-    ttl.ok_or("not a time: write seconds, or add a unit as in 30s, 5min or 2h")
+    let ttl =
+        coronet_net::text::parse_lifetime(text).or((text == "never").then_some(Duration::MAX));
+    ttl.ok_or("not a time: write seconds or never, or add a unit as in 30s, 5min or 2h")
 }
 
 #[derive(Debug, Args)]
@@ -276,6 +282,18 @@ pub struct GetArgs {
     /// Read in one order with conditional writes, from a majority of the replicas.
     #[arg(long, conflicts_with_all = ["r", "sloppy"])]
     pub linearizable: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct MgetArgs {
+    /// Put `--` before keys that start with a dash.
+    #[arg(required = true, allow_negative_numbers = true)]
+    pub keys: Vec<OsString>,
+    /// Read %XX in the keys as a byte, as `ls --escaped` prints it.
+    #[arg(long, short)]
+    pub escaped: bool,
+    #[command(flatten)]
+    pub read: ReadArgs,
 }
 
 #[derive(Debug, Args)]

@@ -1,4 +1,4 @@
-//! `put`, `get`, `delete`, `route` and `ping`.
+//! `put`, `get`, `mget`, `delete`, `route` and `ping`.
 
 use std::ffi::OsStr;
 use std::io::{IsTerminal, Read};
@@ -11,8 +11,8 @@ use coronet_ring::CoreId;
 use serde::Serialize;
 
 use super::client::print_reply_info;
-use super::key::KeyArg;
-use super::options::{DeleteArgs, GetArgs, PutArgs, RouteArgs, WriteArgs};
+use super::key::{KeyArg, parse_key};
+use super::options::{DeleteArgs, GetArgs, MgetArgs, PutArgs, RouteArgs, WriteArgs};
 use super::render::{JsonBytes, ValueJson, encode_token};
 use super::{print, print_json};
 use crate::bench::histogram::format_micros;
@@ -26,8 +26,8 @@ pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError
         options = options.ttl(ttl);
     }
     let value = read_value(args.value.as_deref(), client.layout().limits().max_value.into())?;
-    let result = match args.if_absent.then_some(Condition::Absent).or(args.unchanged.to_condition())
-    {
+    let condition = args.if_absent.then_some(Condition::Absent).or(args.unchanged.to_condition());
+    let result = match condition.or(args.if_present.then_some(Condition::Present)) {
         Some(condition) => {
             refuse_buffered(&args.write)?;
             client.put_if_with(&key, &value, condition, &options).await?
@@ -155,6 +155,8 @@ struct SiblingJson {
     value: ValueJson,
     hlc: u64,
     deleted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<String>,
 }
 
 pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError> {
@@ -182,26 +184,49 @@ pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError
     Ok(exit)
 }
 
-fn print_values(key: &KeyArg, mut found: GetResponse, json: bool) -> Result<(), CliError> {
-    if json {
+/// Prints the keys that can be read, and then fails with the first error.
+pub async fn get_values(client: &Client, args: &MgetArgs) -> Result<Exit, CliError> {
+    let keys = args.keys.iter().map(|key| parse_key(key, args.escaped));
+    let keys = keys.collect::<Result<Vec<_>, _>>()?;
+    let mut outcome = Ok(Exit::Ok);
+    for (key, found) in keys.iter().zip(client.multi_get_with(&keys, &args.read.to_options()).await)
+    {
+        match found {
+            Ok(found) => print_json(&GetJson::new(key, found))?,
+            Err(error) => outcome = outcome.and(Err(error)),
+        }
+    }
+    Ok(outcome?)
+}
+
+impl GetJson {
+    fn new(key: &[u8], mut found: GetResponse) -> Self {
         found.siblings.sort_by_key(|sibling| std::cmp::Reverse((!sibling.tombstone, sibling.hlc)));
         let siblings = found.siblings.iter().map(|sibling| SiblingJson {
             value: ValueJson::of(sibling),
             hlc: sibling.hlc.0,
             deleted: sibling.tombstone,
+            expires_at: sibling
+                .expires_at
+                .map(|at| humantime::format_rfc3339_millis(at).to_string()),
         });
-        let json = GetJson {
-            key: JsonBytes::of(&key.to_bytes()?),
+        GetJson {
+            key: JsonBytes::of(key),
             siblings: siblings.collect(),
             context: encode_token(&found.context),
             unconfirmed: found.info.acks == 0,
-        };
-        print_json(&json)?;
+        }
+    }
+}
+
+fn print_values(key: &KeyArg, found: GetResponse, json: bool) -> Result<(), CliError> {
+    if json {
+        print_json(&GetJson::new(&key.to_bytes()?, found))?;
     } else if let Some(typed) = found.typed_value()? {
         print_typed_value(&typed.into())?;
     } else if let Some(value) = found.value()? {
         print(value)?;
-        if std::io::stdout().is_terminal() && !value.ends_with(b"\n") {
+        if super::is_output_terminal() && !value.ends_with(b"\n") {
             print(b"\n")?;
         }
     }

@@ -56,11 +56,12 @@ impl From<Exit> for ExitCode {
 
 /// Prints the message of an error.
 pub fn to_exit_code(result: Result<impl Into<ExitCode>, CliError>) -> ExitCode {
-    let print = |error: CliError| {
-        anstream::eprintln!("coronet: {}", escape_controls(error.message.as_bytes()));
-        error.exit.into()
-    };
-    result.map_or_else(print, Into::into)
+    result.map_or_else(|error| report_error(error).into(), Into::into)
+}
+
+pub fn report_error(error: CliError) -> Exit {
+    anstream::eprintln!("coronet: {}", escape_controls(error.message.as_bytes()));
+    error.exit
 }
 
 /// An error that ends the program with `exit`.

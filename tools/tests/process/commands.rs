@@ -12,7 +12,7 @@ use crate::{run_line, split_words, start_node};
 
 /// A line for each command that `--help` lists. Paths are relative to a scratch directory.
 const HARMLESS: &str = "\
-    put other v; get other; delete other; mutate count increment; ls; watch --once --position-file position; \
+    put other v; get other; mget other; delete other; mutate count increment; ls; watch --once --position-file position; \
     shell; status; ring; route other; ping; stats; top --once; scrub --now; repair; compact; \
     cluster plan; cluster commit; cluster status; cluster cancel; cluster refound; cluster upgrade; \
     cluster detach absent --name test; cluster standalone absent; \

@@ -53,7 +53,7 @@ fn format_example(path: &str, method: &str) -> String {
     for parameter in lists.into_iter().flatten().map(resolve_ref) {
         let Some(example) = parameter.get("example") else { continue };
         let (name, value) =
-            (parameter["name"].as_str().unwrap(), example.to_string().replace('"', ""));
+            (parameter["name"].as_str().unwrap(), example.to_string().replace(['"', '[', ']'], ""));
         let separator = if url.contains('?') { '&' } else { '?' };
         match parameter["in"].as_str().unwrap() {
             "path" => url = url.replace(&format!("{{{name}}}"), &value),

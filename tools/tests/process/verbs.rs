@@ -166,6 +166,22 @@ fn shell_script_remembers_its_keyspace_and_ends_at_a_failure() {
 }
 
 #[test]
+fn shell_keeps_its_connections_for_commands_on_keys() {
+    let (_scratch, server) = start_node();
+    run_line(&server.addr, "keyspace create carts");
+    let client = Client::connect(server.addr.as_str()).unwrap();
+    let count_connections = || client.stats().unwrap().get("node.connections_opened").unwrap();
+    let before = count_connections();
+    let round = "set a 1\nmutate n increment --keyspace carts\nget a\nls\ndel a\n";
+    let output =
+        pipe_input(&server.addr, "shell", &(round.repeat(20) + "put a --if-present 2\nping\n"));
+    let expected: String = (1..=20).map(|n| format!("{n}\n1a\n")).collect();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+    assert_eq!(output.status.code(), Some(9));
+    assert!(count_connections() - before < 10);
+}
+
+#[test]
 fn completions_and_man_pages_cover_subcommands() {
     for shell in ["bash", "zsh", "fish"] {
         assert!(run_line("", &format!("completions {shell}")).contains("fail-on-siblings"));

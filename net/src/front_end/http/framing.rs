@@ -44,9 +44,11 @@ pub(super) enum Field {
     LastEventId,
     QuorumMode,
     R,
+    ReadQuorum,
     TransferEncoding,
     Ttl,
     W,
+    WriteQuorum,
 }
 
 const FIELDS: &[(&str, Field)] = &[
@@ -65,9 +67,11 @@ const FIELDS: &[(&str, Field)] = &[
     ("last-event-id", Field::LastEventId),
     ("quorum-mode", Field::QuorumMode),
     ("r", Field::R),
+    ("read-quorum", Field::ReadQuorum),
     ("transfer-encoding", Field::TransferEncoding),
     ("ttl", Field::Ttl),
     ("w", Field::W),
+    ("write-quorum", Field::WriteQuorum),
 ];
 
 /// A request without its body.

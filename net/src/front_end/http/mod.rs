@@ -4,7 +4,8 @@
 //! the binary protocol, [`response`] encodes the replies, [`refusal`] has the errors.
 //! [`monitoring`] serves the resources for operators. [`get_template`] lets most GETs skip the
 //! first two steps. [`watch`] turns a connection into a stream of changes. [`preconditions`]
-//! decodes the headers of conditional requests, and [`conditional`] executes them.
+//! decodes the headers of conditional requests, and [`conditional`] executes them. [`listing`] and
+//! [`many_keys`] collect several replies.
 
 mod accept;
 mod conditional;
@@ -13,7 +14,9 @@ mod framing;
 mod get_template;
 mod host;
 mod keyspace_names;
+mod listing;
 mod login;
+mod many_keys;
 mod monitoring;
 mod mutation;
 mod preconditions;
@@ -25,11 +28,11 @@ mod watch;
 
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use coronet_ring::{KeyspaceId, Token};
+use coronet_ring::KeyspaceId;
 
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
 use super::{ReadContext, ReadOutcome, TokenSource};
-use crate::codec::{ListBody, ListPage, Request};
+use crate::codec::{ListPage, Request};
 use crate::report::ReportKind;
 use crate::{ErrorCode, Limits, Op, ReplyFrame, RequestHeader, Status};
 use conditional::Conditional;
@@ -37,12 +40,14 @@ use date::DateHeader;
 use framing::{Field, Framing, FramingOutcome, Message, MessageLimits};
 use get_template::GetTemplate;
 use keyspace_names::KeyspaceNames;
+use listing::Listing;
 use login::{Admission, HttpLogin};
+use many_keys::ManyKeys;
 use monitoring::Resource;
 use refusal::Refusal;
 use request::{Action, Call};
 pub(super) use response::encode_unavailable;
-use response::{KeysJson, ResponseOptions, write_node_error, write_refusal, write_response};
+use response::{ResponseOptions, write_node_error, write_refusal, write_response};
 use watch::EventStream;
 
 /// Encodes values that are not UTF-8. Contexts and cursors use the URL-safe alphabet instead.
@@ -55,8 +60,6 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 const MAX_HEADER_BYTES: usize = 24 << 10;
 /// Bytes that a body may have besides its value: field names, context and escapes.
 const BODY_OVERHEAD_BYTES: usize = 16 << 10;
-/// A listing stops collecting pages at this size and returns a cursor.
-const MAX_LISTING_BYTES: usize = 1 << 20;
 
 /// The HTTP state of one client connection.
 #[derive(Debug)]
@@ -91,25 +94,27 @@ struct Exchange {
     keyspace: KeyspaceId,
     conditional: Option<Box<Conditional>>,
     listing: Option<Box<Listing>>,
+    many_keys: Option<Box<ManyKeys>>,
     report: Option<ReportKind>,
     /// The node's explanation as JSON; a listing stores only that of its last request.
     explanation: Vec<u8>,
 }
 
 impl Exchange {
-    fn options<'a>(&'a self, date: &'a DateHeader) -> ResponseOptions<'a> {
-        ResponseOptions { explanation: &self.explanation, date: Some(date), ..self.options }
+    fn write_response(&self, reply: &ReplyFrame<'_>, date: &DateHeader, out: &mut Vec<u8>) {
+        let options =
+            ResponseOptions { explanation: &self.explanation, date: Some(date), ..self.options };
+        let is_ok = reply.header.status == Status::Ok;
+        match self {
+            Exchange { conditional: Some(it), .. } => it.write_response(out, reply, options),
+            Exchange { listing: Some(listing), .. } if is_ok => listing.write(out, options),
+            Exchange { many_keys: Some(many), .. } if is_ok => many.write(out, options),
+            Exchange { report: Some(kind), .. } if is_ok => {
+                monitoring::write_report(out, *kind, reply.body, options);
+            }
+            _ => write_response(out, reply, options),
+        }
     }
-}
-
-/// A listing whose pages come from several cores.
-#[derive(Debug)]
-struct Listing {
-    header: RequestHeader,
-    prefix: Vec<u8>,
-    /// Number of keys that the response may still take.
-    remaining: u32,
-    keys: KeysJson,
 }
 
 impl HttpConnection {
@@ -232,6 +237,10 @@ impl HttpConnection {
                 let options = options.with_date(&self.date);
                 self.queue.push_reply(output, |out| monitoring::write_page(out, options));
             }
+            Ok(Some(Resource::Description)) => {
+                let options = options.with_date(&self.date);
+                self.queue.push_reply(output, |out| monitoring::write_description(out, options));
+            }
             Ok(Some(Resource::Report(kind))) => {
                 let exchange = Exchange { options, report: Some(kind), ..Exchange::default() };
                 let header = RequestHeader::new(Op::Report, self.queue.push(exchange));
@@ -265,7 +274,7 @@ impl HttpConnection {
         let conditional = Conditional::convert_call(&mut call, headers.decode()?)?;
         let id = self.queue.next_id();
         let is_started = self.start_request(&call, options, context, frames);
-        if let Some(exchange) = self.queue.get_mut(id) {
+        if let Some(exchange) = self.queue.get_mut(id).filter(|_| conditional.is_some()) {
             exchange.conditional = conditional;
         }
         Ok(is_started)
@@ -285,27 +294,32 @@ impl HttpConnection {
         }) {
             return false;
         }
-        let listing = match &call.action {
-            Action::List { prefix, limit, .. } => Some(Box::new(Listing {
-                header: call.header,
-                prefix: prefix.clone(),
-                remaining: *limit,
-                keys: KeysJson::default(),
-            })),
+        let mut exchange = Exchange::default();
+        match &call.action {
+            Action::List { prefix, limit, .. } => {
+                exchange.listing = Some(Box::new(Listing::new(call.header, prefix, *limit)));
+            }
+            Action::GetMany(keys) => {
+                let many = ManyKeys::new(keys);
+                if many.hashes.iter().any(|hash| self.keys.has_conflict(*hash, KeyUse::Read, false))
+                {
+                    return false;
+                }
+                many.hashes.iter().for_each(|hash| self.keys.add(*hash, KeyUse::Read));
+                exchange.many_keys = Some(Box::new(many));
+            }
             Action::Watch(_) if !self.queue.is_empty() => return false,
             Action::Watch(query) => {
                 self.stream = Some(Box::new(EventStream::start(call.header, query, frames)));
                 self.is_closed = true;
                 return true;
             }
-            _ => None,
-        };
-        let options = ResponseOptions { is_raw: call.is_raw, ..options };
-        let key_hash = key_use.map(|(hash, _)| hash);
-        let keyspace = call.header.keyspace;
-        let exchange = Exchange { options, key_hash, keyspace, listing, ..Exchange::default() };
-        let id = self.queue.push(exchange);
-        let mut header = RequestHeader { request_id: id, ..call.header };
+            _ => {}
+        }
+        exchange.options = ResponseOptions { is_raw: call.is_raw, ..options };
+        exchange.key_hash = key_use.map(|(hash, _)| hash);
+        exchange.keyspace = call.header.keyspace;
+        let mut header = RequestHeader { request_id: self.queue.next_id(), ..call.header };
         let mut token = None;
         if let Some((hash, key_use)) = key_use {
             self.keys.add(hash, key_use);
@@ -316,6 +330,11 @@ impl HttpConnection {
                 header.flags.set(crate::RequestFlags::GIVEN_TOKEN, call.token.is_some());
             }
         }
+        if let (Action::Mutate { key, .. }, true) = (&call.action, call.is_touch()) {
+            let key = key.to_vec();
+            exchange.conditional = Some(Box::new(Conditional::Touch { header, token, key }));
+        }
+        self.queue.push(exchange);
         call.to_request().encode_without_checksum(&header, token.as_ref(), frames);
         true
     }
@@ -415,48 +434,30 @@ impl HttpConnection {
             exchange.explanation = reply.body.to_vec();
             return;
         }
-        if exchange.conditional.as_mut().is_some_and(|it| it.read_after_refusal(reply, frames)) {
+        if exchange.conditional.as_mut().is_some_and(|it| it.follow_refusal(reply, frames)) {
             return;
+        }
+        let is_ok = reply.header.status == Status::Ok;
+        if let Some(listing) = exchange.listing.as_mut().filter(|_| is_ok) {
+            match ListPage::decode(reply.body) {
+                Ok(page) if listing.add_page(&page, id, frames) => return,
+                Ok(_) => {}
+                Err(_) => exchange.listing = None,
+            }
+        }
+        if let Some(many) = &mut exchange.many_keys {
+            if is_ok {
+                many.add_results(reply.body);
+            }
+            if reply.header.has_more() {
+                return;
+            }
+            many.hashes.iter().for_each(|hash| self.keys.remove(*hash));
         }
         if let Some(hash) = exchange.key_hash.take() {
             self.keys.remove(hash);
         }
-        let page = match (&mut exchange.listing, reply.header.status) {
-            (Some(listing), Status::Ok) => {
-                ListPage::decode(reply.body).ok().map(|page| (listing, page))
-            }
-            _ => None,
-        };
-        let Some((listing, page)) = page else {
-            return self.queue.finish(id, output, |exchange, out| match exchange.report {
-                Some(kind) if reply.header.status == Status::Ok => {
-                    monitoring::write_report(out, kind, reply.body, exchange.options(date));
-                }
-                _ => match &exchange.conditional {
-                    Some(conditional) => {
-                        conditional.write_response(out, reply, exchange.options(date))
-                    }
-                    None => write_response(out, reply, exchange.options(date)),
-                },
-            });
-        };
-        listing.keys.add_page(&page);
-        // The cast is safe: a page has at most 10,000 keys.
-        listing.remaining = listing.remaining.saturating_sub(page.len() as u32);
-        let cursor = page.cursor();
-        if !cursor.is_empty() && listing.remaining > 0 && listing.keys.len() < MAX_LISTING_BYTES {
-            let header = RequestHeader { request_id: id, ..listing.header };
-            let page_limit = listing.remaining;
-            let prefix = listing.prefix.as_slice();
-            let next = ListBody { page_limit, credit: 1, prefix, cursor };
-            Request::List(next).encode_without_checksum(&header, None::<&Token>, frames);
-            return;
-        }
-        self.queue.finish(id, output, |exchange, out| {
-            if let Some(listing) = &exchange.listing {
-                listing.keys.write(out, cursor, exchange.options(date));
-            }
-        });
+        self.queue.finish(id, output, |exchange, out| exchange.write_response(reply, date, out));
     }
 
     pub(super) fn measure_partial_request(&self) -> usize {

@@ -1,4 +1,4 @@
-//! The resources for operators: the page, `/status`, `/metrics`, `/livez` and `/readyz`.
+//! The resources for operators: the page, `/openapi.json`, `/status`, `/metrics`, `/livez` and `/readyz`.
 
 use super::framing::Head;
 use super::host::check_host;
@@ -8,6 +8,7 @@ use super::response::{JSON_CONTENT_TYPE, ResponseOptions, ResponseWriter};
 use crate::report::{HEALTHY, ReportKind};
 
 const PAGE: &str = include_str!("page.html");
+const DESCRIPTION: &str = include_str!("../../../../docs/openapi.json");
 /// The page shows keys that any client can choose; it may load nothing from elsewhere.
 const PAGE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src \
                            'unsafe-inline'; connect-src 'self'; img-src data:";
@@ -17,6 +18,7 @@ const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8"
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Resource {
     Page,
+    Description,
     Report(ReportKind),
 }
 
@@ -27,6 +29,7 @@ pub(super) fn decode_resource(head: &Head<'_>) -> Result<Option<Resource>, Refus
     }
     let resource = match split_target(head.target).0 {
         "/" => Resource::Page,
+        "/openapi.json" => Resource::Description,
         "/livez" => Resource::Report(ReportKind::Liveness),
         "/readyz" => Resource::Report(ReportKind::Readiness),
         "/status" => Resource::Report(ReportKind::Status),
@@ -47,6 +50,11 @@ pub(super) fn write_page(out: &mut Vec<u8>, options: ResponseOptions<'_>) {
     let mut response = ResponseWriter::start(out, 200, "text/html; charset=utf-8", options);
     response.start_header("Content-Security-Policy").extend_from_slice(PAGE_POLICY.as_bytes());
     response.finish(|body| body.extend_from_slice(PAGE.as_bytes()));
+}
+
+pub(super) fn write_description(out: &mut Vec<u8>, options: ResponseOptions<'_>) {
+    let response = ResponseWriter::start(out, 200, JSON_CONTENT_TYPE, options);
+    response.finish(|body| body.extend_from_slice(DESCRIPTION.as_bytes()));
 }
 
 pub(super) fn write_report(

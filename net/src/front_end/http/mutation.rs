@@ -75,6 +75,10 @@ impl MutationBody {
             ops.push(MutationOp::RemoveFields(self.decode_strings(names)?));
         }
         ops.extend(self.touch.then_some(MutationOp::Touch));
+        // Some generated clients send the lists that are not set as empty ones.
+        if ops.len() > 1 {
+            ops.retain(|op| !is_empty(op));
+        }
         Ok(ops)
     }
 
@@ -90,6 +94,16 @@ impl MutationBody {
         BASE64.decode(text).map_err(|error| {
             Refusal::new(400, format!("a string is not base64: {error}; encode field names too"))
         })
+    }
+}
+
+fn is_empty(op: &MutationOp) -> bool {
+    match op {
+        MutationOp::Add(list) | MutationOp::Remove(list) | MutationOp::RemoveFields(list) => {
+            list.is_empty()
+        }
+        MutationOp::AssignFields(fields) => fields.is_empty(),
+        MutationOp::Increment(_) | MutationOp::Assign(_) | MutationOp::Touch => false,
     }
 }
 

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use crate::ErrorCode;
 
+pub(super) const TOO_LARGE: &str = "too_large";
+
 /// An error response that the front end sends without passing the request to the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Refusal {
@@ -33,10 +35,28 @@ impl Refusal {
         Refusal { allow: Some(allow), ..Refusal::new(405, text) }
     }
 
+    /// The `code` in the body.
+    pub(super) fn name(&self) -> &'static str {
+        match self.status {
+            401 => ErrorCode::Unauthenticated.name(),
+            403 => ErrorCode::Denied.name(),
+            408 => ErrorCode::DeadlineExceeded.name(),
+            413 | 431 => TOO_LARGE,
+            405 | 415 | 417 | 501 => ErrorCode::Unsupported.name(),
+            500 => ErrorCode::Internal.name(),
+            _ => ErrorCode::InvalidArgument.name(),
+        }
+    }
+
     /// The body exceeds the limit. It is not read, so the connection closes.
     pub(super) fn body(limit: usize) -> Self {
         Refusal::fatal(413, format!("the body exceeds {limit} bytes: send a smaller value"))
     }
+}
+
+/// The `code` in the body of an error. A limit has one name, whichever layer has noticed it.
+pub(super) fn name_error(code: ErrorCode) -> &'static str {
+    if to_http_status(code) == 413 { TOO_LARGE } else { code.name() }
 }
 
 /// The HTTP status of an error. Never 404, which always means that the key has no value.

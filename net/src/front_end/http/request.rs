@@ -10,20 +10,21 @@ use serde::Deserialize;
 use super::BASE64;
 use super::framing::{Field, Head, Message};
 use super::host::check_host;
+use super::many_keys::decode_keys;
 use super::mutation::MutationBody;
 use super::refusal::Refusal;
 use super::watch::{self, WatchQuery};
-use crate::codec::{DeleteBody, ListBody, PutBody, Request};
+use crate::codec::{DeleteBody, KeyListBuf, ListBody, PutBody, Request};
 use crate::front_end::queue::KeyUse;
 use crate::front_end::text::{decode_opaque, parse_quorum};
 use crate::limits::{Limits, MAX_LIST_PAGE_ENTRIES};
 use crate::text::{decode_percent, parse_duration, parse_seconds};
-use crate::{Durability, Op, Quorum, QuorumMode, RequestFlags, RequestHeader};
+use crate::{Durability, Mutation, Op, Quorum, QuorumMode, RequestFlags, RequestHeader};
 
 const DEFAULT_LIST_LIMIT: u32 = 1000;
 const RAW_CONTENT_TYPE: &str = "application/octet-stream";
 const UNKNOWN_RESOURCE_ERROR: &str = "no such resource: use /kv/{key}, /kv?prefix=, \
-    /ks/{keyspace}/kv/{key}, /watch, /status, /metrics, /livez or /readyz";
+    /ks/{keyspace}/kv/{key}, /values?key=, /watch, /openapi.json, /status, /metrics, /livez or /readyz";
 
 /// A request for the node, with its decoded fields.
 #[derive(Debug, Clone)]
@@ -43,6 +44,7 @@ pub(super) enum Action<'a> {
     Mutate { key: Cow<'a, [u8]>, context: Vec<u8>, value: Vec<u8> },
     Delete { key: Cow<'a, [u8]>, context: Vec<u8> },
     List { prefix: Vec<u8>, cursor: Vec<u8>, limit: u32 },
+    GetMany(KeyListBuf),
     Watch(WatchQuery),
 }
 
@@ -50,6 +52,7 @@ impl Call<'_> {
     pub(super) fn to_request(&self) -> Request<'_> {
         match &self.action {
             Action::Get { key } => Request::Get { key },
+            Action::GetMany(keys) => Request::MultiGet(keys.as_list()),
             Action::Watch(query) => query.to_request(),
             Action::Put { key, context, value } => Request::Put(PutBody { key, context, value }),
             Action::Mutate { key, context, value } => {
@@ -70,11 +73,18 @@ impl Call<'_> {
             Action::Put { key, .. } if self.header.flags.contains(RequestFlags::LINEARIZABLE) => {
                 Some((key_hash(key), KeyUse::Update))
             }
+            Action::Mutate { key, .. } if self.is_touch() => Some((key_hash(key), KeyUse::Update)),
             Action::Put { key, .. } | Action::Mutate { key, .. } | Action::Delete { key, .. } => {
                 Some((key_hash(key), KeyUse::Write))
             }
-            Action::List { .. } | Action::Watch(_) => None,
+            Action::List { .. } | Action::GetMany(_) | Action::Watch(_) => None,
         }
+    }
+
+    pub(super) fn is_touch(&self) -> bool {
+        // The length spares other mutations the decoding.
+        matches!(&self.action, Action::Mutate { value, .. }
+            if value.len() <= 5 && Mutation::decode(value).is_ok_and(|it| it.is_touch()))
     }
 }
 
@@ -114,6 +124,7 @@ pub(super) fn decode<'a>(
             None => return Err(Refusal::new(400, UNKNOWN_RESOURCE_ERROR)),
         },
         None if path == "watch" => return watch::decode(head, keyspace, query, limits),
+        None if path == "values" => None,
         None => return Err(Refusal::new(400, UNKNOWN_RESOURCE_ERROR)),
     };
     if key.is_some() && matches!(head.method, "PUT" | "PATCH" | "DELETE") {
@@ -122,6 +133,9 @@ pub(super) fn decode<'a>(
     }
     let (action, is_raw) = match (head.method, key) {
         ("GET" | "HEAD", Some(key)) => (Action::Get { key }, head.accepted.is_raw_preferred()),
+        ("GET" | "HEAD", None) if path == "values" => {
+            (Action::GetMany(decode_keys(query, limits)?), false)
+        }
         ("GET" | "HEAD", None) => (decode_list(query, limits)?, false),
         ("PUT", Some(key)) => decode_put(message, key, limits)?,
         ("PATCH", Some(key)) => (decode_patch(message, key, limits)?, false),
@@ -138,6 +152,7 @@ pub(super) fn decode<'a>(
         Action::Mutate { .. } => Op::Mutate,
         Action::Delete { .. } => Op::Delete,
         Action::List { .. } => Op::List,
+        Action::GetMany(_) => Op::MultiGet,
         Action::Watch(_) => Op::Watch,
     };
     let mut header = RequestHeader { keyspace, ..RequestHeader::new(op, 0) };
@@ -151,8 +166,13 @@ pub(super) fn decode<'a>(
         let ttl = ttl.and_then(|ttl| u64::try_from(ttl.as_millis()).ok());
         let ttl = ttl.filter(|ttl| ttl.saturating_add(now / 1000) < Expiry::NEVER.0);
         header.flags.set(RequestFlags::LIFETIME, true);
-        header.expiry = Some(ttl.map(Expiry).ok_or_else(|| {
-            Refusal::header("TTL", text, "seconds above 0, or a time such as 30s, 5min or 7d")
+        let ttl = ttl.map(Expiry).or((text == "never").then_some(Expiry::NEVER));
+        header.expiry = Some(ttl.ok_or_else(|| {
+            Refusal::header(
+                "TTL",
+                text,
+                "seconds above 0, never, or a time such as 30s, 5min or 7d",
+            )
         })?);
     }
     // An explanation is a field of the JSON body.
@@ -352,16 +372,17 @@ fn decode_context(head: &Head<'_>, in_body: Option<&str>) -> Result<Vec<u8>, Ref
     decode_opaque(text).ok_or_else(damaged)
 }
 
-fn decode_quorum(head: &Head<'_>, field: Field) -> Result<Quorum, Refusal> {
-    let Some(text) = head.get(field) else { return Ok(Quorum::DEFAULT) };
+/// Generated programs cannot have a parameter with the short name.
+fn decode_quorum(head: &Head<'_>, field: Field, long: Field) -> Result<Quorum, Refusal> {
+    let Some(text) = head.get(field).or(head.get(long)) else { return Ok(Quorum::DEFAULT) };
     parse_quorum(text).ok_or_else(|| {
         Refusal::header(&format!("{field:?}"), text, "one, quorum, all, available or a number")
     })
 }
 
 fn decode_options(head: &Head<'_>, header: &mut RequestHeader) -> Result<(), Refusal> {
-    header.r = decode_quorum(head, Field::R)?;
-    header.w = decode_quorum(head, Field::W)?;
+    header.r = decode_quorum(head, Field::R, Field::ReadQuorum)?;
+    header.w = decode_quorum(head, Field::W, Field::WriteQuorum)?;
     match head.get(Field::Explain) {
         None | Some("false") => {}
         Some("true") => header.flags = header.flags | RequestFlags::EXPLAIN,

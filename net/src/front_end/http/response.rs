@@ -4,13 +4,16 @@ use std::io::Write;
 use std::ops::Range;
 
 use base64::display::Base64Display;
+use coronet_ring::Expiry;
+use humantime::format_rfc3339_millis;
 
 use super::BASE64;
 use super::date::DateHeader;
 use super::preconditions::SIBLINGS_SUFFIX;
-use super::refusal::{Refusal, describe_status, to_http_status};
-use crate::codec::{ErrorReply, GetReply, ListPage, PutReply};
-use crate::front_end::text::{encode_opaque, write_decimal, write_opaque};
+use super::refusal::{Refusal, describe_status, name_error, to_http_status};
+use crate::codec::{ErrorReply, GetReply, PutReply};
+use crate::front_end::text::{write_decimal, write_opaque};
+use crate::text::to_expiry_time;
 use crate::typed_json::TypedJson;
 use crate::{ErrorCode, Op, ReplyFlags, ReplyFrame, Status, TypedValue};
 
@@ -124,7 +127,7 @@ pub(super) fn write_refusal(out: &mut Vec<u8>, refusal: &Refusal, options: Respo
     if refusal.status == 415 {
         response.start_header("Accept-Encoding").extend_from_slice(b"identity");
     }
-    response.finish(|body| write_error_body(body, &refusal.text));
+    response.finish(|body| write_error_body(body, refusal.name(), &refusal.text));
 }
 
 /// A 503 that ends the connection. It is encoded ahead of its use, so it has no date.
@@ -133,7 +136,7 @@ pub(in crate::front_end) fn encode_unavailable(text: &str) -> Vec<u8> {
     let options = ResponseOptions { connection: Some("close"), ..ResponseOptions::default() };
     let mut response = ResponseWriter::start(&mut out, 503, JSON_CONTENT_TYPE, options);
     response.start_header("Retry-After").push(b'1');
-    response.finish(|body| write_error_body(body, text));
+    response.finish(|body| write_error_body(body, ErrorCode::Busy.name(), text));
     out
 }
 
@@ -174,8 +177,7 @@ pub(super) fn write_values(
     has_condition_failed: bool,
     options: ResponseOptions<'_>,
 ) {
-    let mut values = reply.iter();
-    let first = values.next();
+    let first = reply.iter().next();
     let is_single = reply.len() == 1;
     let is_raw = options.is_raw && is_single && first.is_some_and(|sibling| !sibling.typed);
     let status = match reply.len() {
@@ -187,31 +189,42 @@ pub(super) fn write_values(
     let content_type = if is_raw { RAW_CONTENT_TYPE } else { JSON_CONTENT_TYPE };
     let mut response = ResponseWriter::start(out, status, content_type, options);
     let context = write_headers(&mut response, frame, reply.context(), reply.len());
+    if let Some(time) = first.filter(|_| is_raw).and_then(|only| to_expiry_time(only.expiry)) {
+        let _ = write!(response.start_header("Expires-At"), "{}", format_rfc3339_millis(time));
+    }
     response.finish(|body| {
         match first {
             Some(sibling) if is_raw => return body.extend_from_slice(sibling.value),
             Some(sibling) if is_single => {
                 body.push(b'{');
-                write_value(body, sibling.value, sibling.decode_typed_value());
+                write_value(body, sibling.value, sibling.decode_typed_value(), sibling.expiry);
             }
-            Some(value) => {
-                body.extend_from_slice(b"{\"versions\":[");
-                for (at, sibling) in std::iter::once(value).chain(values).enumerate() {
-                    body.extend_from_slice(if at == 0 { b"{" } else { b",{" });
-                    write_value(body, sibling.value, sibling.decode_typed_value());
-                    body.push(b'}');
-                }
-                body.push(b']');
-            }
+            Some(_) => start_versions(body, &reply),
             None => body.extend_from_slice(b"{\"error\":\"the key has no value\""),
         }
         if has_condition_failed && first.is_some() {
             body.extend_from_slice(b",\"error\":\"the condition is false for the current value\"");
         }
+        if has_condition_failed {
+            body.extend_from_slice(b",\"code\":\"condition_failed\"");
+        } else if first.is_none() {
+            body.extend_from_slice(b",\"code\":\"not_found\"");
+        }
         body.extend_from_slice(b",\"context\":\"");
         context.write(body);
         body.extend_from_slice(b"\"}");
     });
+}
+
+/// Opens an object, and writes its field `versions`.
+pub(super) fn start_versions(body: &mut Vec<u8>, reply: &GetReply<'_>) {
+    body.extend_from_slice(b"{\"versions\":[");
+    for (at, sibling) in reply.iter().enumerate() {
+        body.extend_from_slice(if at == 0 { b"{" } else { b",{" });
+        write_value(body, sibling.value, sibling.decode_typed_value(), sibling.expiry);
+        body.push(b'}');
+    }
+    body.push(b']');
 }
 
 pub(super) fn write_not_modified(
@@ -254,12 +267,22 @@ pub(super) fn write_applied(
 }
 
 /// Writes the fields of a value, without braces.
-pub(super) fn write_value(body: &mut Vec<u8>, plain: &[u8], typed: Option<TypedValue>) {
-    let Some(typed) = typed else {
-        return write_bytes(body, "value", plain);
-    };
-    if let Ok([b'{', fields @ .., b'}']) = serde_json::to_vec(&TypedJson::from(&typed)).as_deref() {
-        body.extend_from_slice(fields);
+pub(super) fn write_value(
+    body: &mut Vec<u8>,
+    plain: &[u8],
+    typed: Option<TypedValue>,
+    expiry: Expiry,
+) {
+    match typed.map(|typed| serde_json::to_vec(&TypedJson::from(&typed))) {
+        None => write_bytes(body, "value", plain),
+        Some(json) => {
+            if let Ok([b'{', fields @ .., b'}']) = json.as_deref() {
+                body.extend_from_slice(fields);
+            }
+        }
+    }
+    if let Some(time) = to_expiry_time(expiry) {
+        let _ = write!(body, ",\"expires_at\":\"{}\"", format_rfc3339_millis(time));
     }
 }
 
@@ -322,45 +345,14 @@ pub(super) fn write_node_error(
         write_decimal(response.start_header("Retry-After"), seconds as usize);
     }
     let prefix = if status == 504 { "may have been applied: " } else { "" };
-    response.finish(|body| write_error_body(body, &format!("{prefix}{code}: {}", error.text)));
+    let text = format!("{prefix}{code}: {}", error.text);
+    response.finish(|body| write_error_body(body, name_error(code), &text));
 }
 
-pub(super) fn write_error_body(body: &mut Vec<u8>, text: &str) {
+pub(super) fn write_error_body(body: &mut Vec<u8>, code: &str, text: &str) {
     body.extend_from_slice(b"{\"error\":");
     write_string(body, text);
-    body.push(b'}');
-}
-
-/// The keys of a listing, collected from one or more pages.
-#[derive(Debug, Default)]
-pub(super) struct KeysJson(Vec<u8>);
-
-impl KeysJson {
-    pub(super) fn add_page(&mut self, page: &ListPage<'_>) {
-        for entry in page.entries() {
-            self.0.extend_from_slice(if self.0.is_empty() { b"{" } else { b",{" });
-            write_bytes(&mut self.0, "key", entry.key);
-            let _ = write!(self.0, ",\"siblings\":{},\"bytes\":{}}}", entry.siblings, entry.bytes);
-        }
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Writes the response. `cursor` is where the listing continues; empty at its end.
-    pub(super) fn write(&self, out: &mut Vec<u8>, cursor: &[u8], options: ResponseOptions<'_>) {
-        ResponseWriter::start(out, 200, JSON_CONTENT_TYPE, options).finish(|body| {
-            body.extend_from_slice(b"{\"keys\":[");
-            body.extend_from_slice(&self.0);
-            body.push(b']');
-            if !cursor.is_empty() {
-                let cursor = encode_opaque(cursor);
-                let _ = write!(body, ",\"cursor\":\"{cursor}\"");
-            }
-            body.push(b'}');
-        });
-    }
+    let _ = write!(body, ",\"code\":\"{code}\"}}");
 }
 
 /// Writes a field as text, or as base64 if it is not UTF-8.

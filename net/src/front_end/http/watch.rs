@@ -12,7 +12,7 @@ use coronet_ring::{Conflicts, KeyspaceId, ObjectRef};
 
 use super::date::DateHeader;
 use super::framing::{Field, Head};
-use super::refusal::Refusal;
+use super::refusal::{Refusal, name_error};
 use super::request::{Action, Call, decode_key};
 use super::response::{
     ResponseOptions, write_bytes, write_error_body, write_response, write_value,
@@ -152,7 +152,7 @@ impl EventStream {
         let Status::Error(code) = reply.header.status else { return };
         let error = ErrorReply::decode(reply.body).unwrap_or_default();
         out.extend_from_slice(b"event: end\ndata: ");
-        write_error_body(out, &format!("{code}: {}", error.text));
+        write_error_body(out, name_error(code), &format!("{code}: {}", error.text));
         out.extend_from_slice(b"\n\n");
     }
 }
@@ -166,7 +166,7 @@ fn write_change(out: &mut Vec<u8>, change: &ChangedKey<'_>, conflicts: Conflicts
     let siblings = read_siblings(&object, conflicts, micros / 1000).unwrap_or_default();
     for (at, (sibling, typed)) in siblings.into_iter().enumerate() {
         out.extend_from_slice(if at == 0 { b"{" } else { b",{" });
-        write_value(out, sibling.value, typed);
+        write_value(out, sibling.value, typed, sibling.expiry);
         out.push(b'}');
     }
     out.extend_from_slice(b"]}\n\n");

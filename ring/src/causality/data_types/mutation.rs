@@ -107,6 +107,16 @@ impl Mutation {
         MutationOp::RemoveFields(collect_names(names)).into()
     }
 
+    /// Changes only the expiry of the key.
+    pub fn touch() -> Self {
+        MutationOp::Touch.into()
+    }
+
+    /// Whether this is a touch of the whole key.
+    pub fn is_touch(&self) -> bool {
+        self.op == MutationOp::Touch && self.path.is_empty()
+    }
+
     #[must_use]
     pub fn at(self, path: impl IntoIterator<Item: Into<Vec<u8>>>) -> Self {
         Mutation { path: collect_names(path), ..self }

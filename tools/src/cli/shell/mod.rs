@@ -1,16 +1,16 @@
 //! `coronet shell`: the commands of `coronet` at a prompt, with history and completion.
 //!
-//! Each line runs as a child process with the shell's address and keyspace. So a command behaves
-//! exactly as it does outside, and Ctrl-C ends the command, not the shell. Without a terminal the
-//! input is a script, which ends at the first command that fails.
+//! The commands on keys share the connections of a `session`. Any other line runs as a child process
+//! with the shell's address and keyspace. Ctrl-C ends the command, not the shell. Without a terminal
+//! the input is a script, which ends at the first command that fails.
 
 mod complete;
+mod session;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use anstream::eprintln;
 use coronet_net::text::read_lines;
@@ -21,6 +21,7 @@ use rustyline::{CompletionType, Config, Editor};
 
 use crate::common::exit::{CliError, Exit};
 use crate::common::login::Login;
+use session::Session;
 
 const MAX_HISTORY_LINES: usize = 1000;
 const GREETING: &str = "`help` lists the commands, Tab completes, `use KEYSPACE` switches the \
@@ -37,21 +38,22 @@ pub fn run(addr: &str, keyspace: &str) -> Result<ExitCode, CliError> {
     let program =
         std::env::current_exe().map_err(|e| CliError::local("cannot find coronet", &e))?;
     let mut shell = Shell { program, addr: addr.to_owned(), keyspace: keyspace.to_owned() };
+    let session = &mut Session::new()?;
     if !std::io::stdin().is_terminal() {
-        return shell.run_script();
+        return shell.run_script(session);
     }
-    shell.run_prompt().map_err(|e| {
+    shell.run_prompt(session).map_err(|e| {
         CliError::new(Exit::Failed, format!("cannot use the terminal: {e}; pipe the commands in"))
     })?;
     Ok(Exit::Ok.into())
 }
 
 impl Shell {
-    fn run_script(&mut self) -> Result<ExitCode, CliError> {
+    fn run_script(&mut self, session: &mut Session) -> Result<ExitCode, CliError> {
         for (line, number) in read_lines(std::io::stdin().lock()).zip(1_u64..) {
             let line = line.map_err(|e| CliError::local("cannot read standard input", &e))?;
             let locate = |e: CliError| CliError::new(e.exit, format!("line {number}: {e}"));
-            match self.execute_line(&line, Stdio::null()).map_err(locate)? {
+            match self.execute_line(session, &line, Stdio::null()).map_err(locate)? {
                 Some(0) => {}
                 Some(code) => {
                     eprintln!("coronet: the script ends at line {number} with exit code {code}");
@@ -63,9 +65,12 @@ impl Shell {
         Ok(Exit::Ok.into())
     }
 
-    fn run_prompt(&mut self) -> rustyline::Result<()> {
+    fn run_prompt(&mut self, session: &mut Session) -> rustyline::Result<()> {
         // A handler, unlike an ignored signal, is not inherited by the commands.
-        signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::new(AtomicBool::new(false)))?;
+        signal_hook::flag::register(
+            signal_hook::consts::SIGINT,
+            Arc::clone(&session.is_interrupted),
+        )?;
         let config = Config::builder()
             .max_history_size(MAX_HISTORY_LINES)?
             .history_ignore_space(true)
@@ -93,7 +98,7 @@ impl Shell {
                 );
                 history = None;
             }
-            match self.execute_line(&line, Stdio::inherit()) {
+            match self.execute_line(session, &line, Stdio::inherit()) {
                 Ok(None) => return Ok(()),
                 Ok(Some(_)) => {}
                 Err(error) => eprintln!("coronet: {error}"),
@@ -102,7 +107,12 @@ impl Shell {
     }
 
     /// Returns the exit code of the line, or `None` if it ends the shell.
-    fn execute_line(&mut self, line: &str, input: Stdio) -> Result<Option<u8>, CliError> {
+    fn execute_line(
+        &mut self,
+        session: &mut Session,
+        line: &str,
+        input: Stdio,
+    ) -> Result<Option<u8>, CliError> {
         let words = shlex::split(line)
             .ok_or_else(|| CliError::usage("a quote is open: close it, or escape it with \\"))?;
         match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -116,6 +126,9 @@ impl Shell {
                     "unknown keyspace {:?}: use a name that `keyspace ls` shows",
                     words[1..].join(" ")
                 )));
+            }
+            _ if let Some(exit) = session.try_execute(&words, &self.addr, &self.keyspace) => {
+                return Ok(Some(exit as u8));
             }
             _ => {
                 let status = self.build_command().args(&words).stdin(input).status();

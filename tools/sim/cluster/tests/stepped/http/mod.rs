@@ -249,7 +249,7 @@ fn repeated_patches_change_a_typed_value_once() {
     assert!(found.starts_with(r#"{"type":"map","value":{"n":-2,"s":["b"],"y":"2"},"#), "{found}");
     for (body, status) in [
         ("{}", 400),
-        (r#"{"increment":1,"add":[]}"#, 400),
+        (r#"{"increment":1,"add":["a"]}"#, 400),
         (r#"{"increment":1}"#, 409),
         (r#"{"path":["eQ=="],"assign":"/w==","encoding":"base64"}"#, 200),
     ] {
@@ -258,4 +258,62 @@ fn repeated_patches_change_a_typed_value_once() {
     assert!(
         send_request(&conn, format_get("k")).1.contains(r#""eQ==":"/w=="},"encoding":"base64""#)
     );
+}
+
+fn format_mutation(key: &str, headers: &str, body: &str) -> String {
+    format!("PATCH /kv/{key} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len())
+}
+
+#[test]
+fn touch_sets_the_expiry_of_any_value() {
+    let node = TestNode::new(2);
+    let conn = node.connect_as(0, HTTP);
+    send_request(&conn, format_put("plain", "a", ""));
+    let unused = r#""add":[],"remove":[],"assign_fields":{},"remove_fields":[]"#;
+    let increment = format_mutation("typed", "", &format!(r#"{{"increment":6,{unused}}}"#));
+    assert_eq!(send_request(&conn, increment).1, r#"{"result":6}"#);
+    let touch = |key, headers: &str| {
+        send_request(&conn, format_mutation(key, headers, r#"{"touch":true}"#))
+    };
+    for condition in ["", "If-Match: *\r\n", "Linearizable: true\r\n"] {
+        for (key, ttl) in [("plain", "1h"), ("typed", "1h"), ("plain", "never"), ("typed", "never")]
+        {
+            let headers = format!("{condition}TTL: {ttl}\r\n");
+            assert_eq!(
+                touch(key, &headers),
+                (200, r#"{"result":1}"#.to_owned()),
+                "{key} {headers}"
+            );
+            let (status, found) = send_request(&conn, format_get(key));
+            assert_eq!(
+                (status, found.contains("expires_at")),
+                (200, ttl == "1h"),
+                "{headers}{found}"
+            );
+        }
+        let (status, body) = touch("absent", &format!("{condition}TTL: 1h\r\n"));
+        assert_eq!(body == r#"{"result":0}"#, status != 412, "{body}");
+        assert_eq!(status == 412, condition.starts_with("If"));
+    }
+    let (status, body) = touch("plain", "");
+    assert!(status == 400 && body.contains("time to live"), "{body}");
+}
+
+#[test]
+fn many_keys_are_read_in_their_order_and_after_earlier_writes() {
+    let node = TestNode::new(3);
+    let conn = node.connect_as(1, HTTP);
+    let [a, b, c] = [0, 1, 2].map(|core| String::from_utf8(node.find_key(core, 1)).unwrap());
+    let read = format!("GET /values?key={c}&key={b}&key={a}&key={c} HTTP/1.1\r\n\r\n");
+    let pipeline = [format_put(&a, "1", ""), format_put(&c, "3", ""), read, format_delete(&c)];
+    let responses = parse_responses(&conn.exchange_text(pipeline.concat()));
+    let body: serde_json::Value = serde_json::from_str(&responses[2].1).unwrap();
+    let results = body["results"].as_array().unwrap().iter();
+    let values = Vec::from_iter(results.map(|result| result["versions"][0]["value"].as_str()));
+    assert_eq!((values, responses[3].0), (vec![Some("3"), None, Some("1"), Some("3")], 200));
+    for (query, status) in
+        [(String::new(), 400), ("key=".into(), 400), (["key=a"; 1001].join("&"), 413)]
+    {
+        assert_eq!(send_request(&conn, format!("GET /values?{query} HTTP/1.1\r\n\r\n")).0, status);
+    }
 }
