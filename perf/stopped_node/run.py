@@ -3,7 +3,7 @@
 
     perf/stopped_node/run.py [DIR]     DIR (target/dist) has coronetd and coronet; takes 20 s
 
-The load comes from the Python client, which fails over as applications do; `coronet bench` repeats no
+The load comes from the installed Python client, which fails over as applications do; `coronet bench` repeats no
 request. Exits with code 1 if a request fails. Environment variables: RATE (500 per second), PORT (16020).
 """
 
@@ -17,7 +17,7 @@ import sys
 import time
 
 REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(REPOSITORY / "perf"), str(REPOSITORY / "net/python")]
+sys.path.insert(0, str(REPOSITORY / "perf"))
 from coronet import AsyncClient, CoronetError
 from local_nodes import PORT, start_empty_nodes
 from record import record_output

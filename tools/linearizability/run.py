@@ -3,6 +3,7 @@
 
 Nodes are killed, paused and cut off throughout, and lose their disks. Meanwhile a fourth node takes over all
 partitions of the first. Exits with 0 only if the history is legal, and enough writes were applied at every stage.
+Needs the Python client: `pip install ./net/python`.
 """
 
 import argparse
@@ -25,7 +26,6 @@ from time import monotonic, monotonic_ns
 
 HERE = Path(__file__).resolve().parent
 sys.dont_write_bytecode = True
-sys.path.append(str(HERE.parents[1] / "net/python"))
 
 from coronet import AsyncClient
 from mixed_workload import MixedWorker

@@ -11,7 +11,6 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 sys.dont_write_bytecode = True
-sys.path.append(str(HERE.parents[1] / "net/python"))
 
 from siblings import find_violations
 from workload import Operation, decode_value, encode_value

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 """Upgrades a cluster of the previous release node by node, under load, on loopback.
+Needs the Python client: `pip install ./net/python`.
 
 One node goes back and forward again. If the later programs support a higher cluster version, it is
 raised, and the earlier release must then neither start on a member nor join; otherwise it must do
@@ -21,7 +22,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "net" / "python"))
 import coronet
 
 OLD_VERSION = 3

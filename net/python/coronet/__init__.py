@@ -10,9 +10,12 @@ the key, straight to the data core that owns it there, over one pipelined connec
 
 Requests are retried, on another node if there is one. Writes carry an idempotency token, so readers
 see a retried write once. After the last attempt, `CoronetError.possibly_applied` reports whether a
-write may have been applied.
+write may have been applied. The logger `coronet` reports failures of nodes, and retries.
 """
 
+import logging
+
+from ._native import Mutation, TlsFiles
 from .async_client import AsyncClient
 from .client import Client
 from .errors import (
@@ -32,7 +35,6 @@ from .errors import (
     SiblingsError,
     UnknownKeyspaceError,
 )
-from .mutation import Mutation
 from .options import ClientOptions, Condition, FeedStart, Quorum, RequestOptions, WriteOptions
 from .responses import (
     Change,
@@ -52,11 +54,14 @@ from .responses import (
     TypedSibling,
     TypedValue,
 )
-from .tls import TlsFiles
+from .salted import AsyncSaltedKey, SaltedKey
+
+logging.getLogger(__name__).addHandler(logging.NullHandler())
 
 __all__ = [
     "AccessError",
     "AsyncClient",
+    "AsyncSaltedKey",
     "BusyError",
     "Change",
     "ChangeBatch",
@@ -87,6 +92,7 @@ __all__ = [
     "RequestOptions",
     "RequestTimeoutError",
     "Route",
+    "SaltedKey",
     "ServerError",
     "Sibling",
     "SiblingsError",

@@ -1,55 +1,50 @@
 """The client for asyncio."""
 
-import asyncio
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable
 from copy import copy
 from datetime import timedelta
-from random import randrange
-from time import monotonic
-from typing import Self, Unpack
+from typing import Any, Self, Unpack
 
-from ._core import replies, requests
-from ._core.address import parse_addresses
-from ._core.call import Operation
-from ._core.frame import Op, Reply, Request
-from ._core.requests import Keyspace, KeyspaceAction
-from ._core.routing import Target
-from ._core.settings import ClientSettings, RequestSettings, convert_durations, parse_options
-from ._core.update import Merge, Update
-from ._io.multi_get import MultiGet
-from ._io.session import Session
-from .errors import ConditionFailedError, CoronetError, ProtocolError
-from .mutation import Mutation
+from ._native import Mutation, Requests
+from ._runners import LoopRunner
+from .errors import CoronetError
 from .options import ClientOptions, Condition, FeedStart, RequestOptions, WriteOptions
 from .responses import (
     ChangeBatch,
     GetResponse,
     KeyspaceInfo,
     ListedKey,
+    Merge,
     MutateResponse,
     Page,
     PutResponse,
     Route,
     Topology,
 )
+from .salted import AsyncSaltedKey
 
 
 class AsyncClient:
     """A client of a cluster or a standalone node, for all tasks of one event loop.
 
     `addresses` are `host` or `host:port`, in a list or separated by commas. Keys and values of type
-    `str` are encoded as UTF-8. A write whose task is canceled may still be applied.
+    `str` are encoded as UTF-8. A thread serves the connections. Canceling a task ends the retries
+    of its request, but a write may still be applied.
     """
 
     def __init__(
         self, addresses: str | Iterable[str] = "127.0.0.1", **options: Unpack[ClientOptions]
     ) -> None:
-        settings = ClientSettings(**convert_durations(options))
-        self._session = Session(parse_addresses(addresses), settings)
-        self._keyspace = Keyspace("default")
+        listed = addresses if isinstance(addresses, str) else ",".join(addresses)
+        self._requests = Requests(listed, options)
+        self._runner = LoopRunner()
 
     async def __aenter__(self) -> Self:
-        await self.connect()
+        try:
+            await self.connect()
+        except BaseException:
+            await self.close()
+            raise
         return self
 
     async def __aexit__(self, *exception: object) -> None:
@@ -57,31 +52,41 @@ class AsyncClient:
 
     async def connect(self) -> None:
         """Connects through the first address that responds. Otherwise the first request does."""
-        await self._session.ensure_cluster()
+        await self._runner.run(self._requests.connect())
 
     async def close(self) -> None:
         """Closes the connections, for all keyspaces. Running requests fail."""
-        await self._session.close()
+        self._runner.close()
 
     def keyspace(self, name: str) -> Self:
         """Returns a client for another keyspace that shares this client's connections."""
         client = copy(self)
-        client._keyspace = Keyspace(name)
+        client._requests = self._requests.keyspace(name)
         return client
+
+    def salted(
+        self, key: bytes | str, salts: int, **options: Unpack[RequestOptions]
+    ) -> AsyncSaltedKey:
+        """Spreads the writes of a hot key over 1 to 255 keys. Sends no request."""
+        return AsyncSaltedKey(self._runner, self._requests.salted(key, salts, options))
+
+    def counters(self) -> dict[str, int]:
+        """Returns what this client has done, such as `requests` and `retries`. Sends no request."""
+        return self._requests.counters()
 
     async def get(self, key: bytes | str, **options: Unpack[RequestOptions]) -> GetResponse:
         """Reads a key. A key without a value is not an error: `value` is `None`."""
-        return replies.decode_siblings(await self._look_up_key(Op.GET, key, parse_options(options)))
+        return await self._runner.run(self._requests.get(key, options))
 
     async def put(
         self, key: bytes | str, value: bytes | str, **options: Unpack[WriteOptions]
     ) -> PutResponse:
         """Stores a value. Without a `context` it is blind, and by default replaces all siblings."""
-        return await self._write_key(Op.PUT, key, value, parse_options(options))
+        return await self._runner.run(self._requests.put(key, value, options))
 
     async def delete(self, key: bytes | str, **options: Unpack[WriteOptions]) -> PutResponse:
         """Deletes a key. With a `context`, a concurrent write survives."""
-        return await self._write_key(Op.DELETE, key, b"", parse_options(options))
+        return await self._runner.run(self._requests.delete(key, options))
 
     async def put_if(
         self,
@@ -94,30 +99,25 @@ class AsyncClient:
 
         Needs a majority of the key's replicas; quorums and durability do not apply.
         """
-        return await self._write_if(Op.PUT, key, value, condition, parse_options(options))
+        return await self._runner.run(self._requests.write_if(key, value, condition, options))
 
     async def delete_if(
         self, key: bytes | str, condition: Condition, **options: Unpack[WriteOptions]
     ) -> PutResponse:
         """Deletes a key if the condition holds; otherwise raises `ConditionFailedError`."""
-        return await self._write_if(Op.DELETE, key, b"", condition, parse_options(options))
+        return await self._runner.run(self._requests.write_if(key, None, condition, options))
 
     async def get_linearizable(
         self, key: bytes | str, **options: Unpack[RequestOptions]
     ) -> GetResponse:
         """Reads a key in one order with its conditional writes, from a majority of its replicas."""
-        cluster = await self._session.ensure_cluster()
-        key = cluster.layout.limits.encode_key(key)
-        request = requests.build_linearizable_get(key)
-        reply = await self._send_request(request, cluster.locate_key(key), parse_options(options))
-        return replies.decode_siblings(reply)
+        return await self._runner.run(self._requests.get_linearizable(key, options))
 
     async def mutate(
         self, key: bytes | str, mutation: Mutation, **options: Unpack[WriteOptions]
     ) -> MutateResponse:
-        """Changes a counter, set, register or map. A removal should pass a read's `context`."""
-        reply = await self._write_key(Op.MUTATE, key, mutation.encode(), parse_options(options))
-        return replies.decode_mutated(reply)
+        """Changes a counter, set, register or map, or an expiry. A removal takes a `context`."""
+        return await self._runner.run(self._requests.mutate(key, mutation, options))
 
     async def update(
         self, key: bytes | str, merge: Merge, **options: Unpack[RequestOptions]
@@ -128,22 +128,13 @@ class AsyncClient:
         again, up to 8 times, and may receive its own result. So it must be idempotent: adding to a
         set qualifies, incrementing a counter does not.
         """
-        update = Update(merge, options, self._fetch_default_w)
-        while True:
-            current = await update.read_key(self.get, key)
-            value = update.merge_siblings(current)
-            if value is None:
-                return current
-            with update.track_write():
-                await self.put(key, value, context=current.context, **options)
-            await asyncio.sleep(update.choose_backoff())
+        return await self._runner.run_update(self._requests.start_update(key, options), merge)
 
     async def multi_get(
         self, keys: Iterable[bytes | str], **options: Unpack[RequestOptions]
     ) -> list[GetResponse | CoronetError]:
         """Reads keys in parallel. Returns a response or an error for each, in their order."""
-        reader = MultiGet(self._session, self._keyspace, parse_options(options))
-        return await reader.read_keys(requests.collect_keys(keys))
+        return await self._runner.run(self._requests.multi_get(keys, options))
 
     async def list_keys(
         self, prefix: bytes | str = b"", *, page_size: int = 1000, **options: Unpack[RequestOptions]
@@ -165,15 +156,9 @@ class AsyncClient:
         **options: Unpack[RequestOptions],
     ) -> Page:
         """Returns the first page, or the one at the `next_position` of an earlier page."""
-        cluster = await self._session.ensure_cluster()
-        prefix = requests.encode_field("prefix", prefix, 0, cluster.layout.limits.max_key)
-        partition, cursor = requests.split_position(position)
-        request = requests.build_list(prefix, cursor, page_size)
-        reply = await self._send_request(request, Target(partition), parse_options(options))
-        page = replies.decode_page(reply)
-        if page.next_position == position:
-            raise ProtocolError("LIST cursor does not advance")
-        return page
+        return await self._runner.run(
+            self._requests.list_page(prefix, position, page_size, options)
+        )
 
     async def read_changes(
         self, prefix: bytes | str = b"", position: FeedStart = "now"
@@ -183,104 +168,49 @@ class AsyncClient:
         With `"now"` or `"oldest"` it returns only a first position. The keyspace needs the setting
         `feed`. A change may arrive more than once.
         """
-        cluster = await self._session.ensure_cluster()
-        prefix = requests.encode_field("prefix", prefix, 0, cluster.layout.limits.max_key)
-        # A fixed coordinator might be cut off from the other nodes.
-        target = Target(randrange(cluster.layout.partitions))
-        request = requests.build_watch(prefix, position)
-        return replies.decode_changes(await self._send_request(request, target, RequestSettings()))
+        return await self._runner.run(self._requests.read_changes(prefix, position))
 
     async def create_keyspace(self, name: str, **settings: str | int | timedelta) -> KeyspaceInfo:
         """Takes settings such as `conflicts="lww"`. Succeeds if an equal keyspace exists."""
-        return (await self._request_keyspaces(KeyspaceAction.CREATE, name, settings))[0]
+        return await self._runner.run(self._requests.define_keyspace(name, True, settings))
 
     async def alter_keyspace(self, name: str, **settings: str | int | timedelta) -> KeyspaceInfo:
         """Changes the named settings; an empty string restores the default."""
-        return (await self._request_keyspaces(KeyspaceAction.ALTER, name, settings))[0]
+        return await self._runner.run(self._requests.define_keyspace(name, False, settings))
 
     async def drop_keyspace(self, name: str) -> None:
         """Deletes the keyspace and its data on all nodes. To reuse it, set `reuse_name`."""
-        await self._request_keyspaces(KeyspaceAction.DROP, name, {})
+        await self._runner.run(self._requests.drop_keyspace(name))
 
     async def list_keyspaces(self) -> list[KeyspaceInfo]:
         """Includes `default`."""
-        return await self._request_keyspaces(KeyspaceAction.LIST, "", {})
+        return await self._runner.run(self._requests.list_keyspaces())
 
     async def topology(self) -> Topology | None:
         """Fetches the topology of the cluster; `None` for a standalone node."""
-        cluster = await self._session.ensure_cluster()
-        return await cluster.fetch_topology()
+        return await self._runner.run(self._requests.topology())
 
     async def route(self, key: bytes | str) -> Route:
         """Asks a replica where it serves a key. For diagnosis: requests are routed without it."""
-        return replies.decode_route(await self._look_up_key(Op.ROUTE, key, RequestSettings()))
+        return await self._runner.run(self._requests.route(key))
 
     async def stats(self) -> dict[str, int]:
         """Reads the counters of the node through which the client found the cluster."""
-        reply = await self._send_request(Request(Op.STATS), Target(core=0), RequestSettings())
-        return replies.decode_stats(reply)
+        return await self._runner.run(self._requests.stats())
+
+    async def node_status(self) -> dict[str, Any]:
+        """Reads load, latency, hot keys and the view of the cluster of that node."""
+        return await self._runner.run(self._requests.node_status())
+
+    async def admin(self, *command: str, **options: Unpack[RequestOptions]) -> dict[str, int]:
+        """Gives that node a command, as in `admin("repair", "carts")`, and returns its counters.
+
+        The commands are `set NAME VALUE`, `repair KEYSPACE`, `compact KEYSPACE`, `scrub`,
+        `create-checkpoint NAME`, `list-checkpoints` and `remove-checkpoint NAME`. A repair,
+        compaction or scrub goes on after the reply.
+        """
+        return await self._runner.run(self._requests.admin(command, options))
 
     async def ping(self) -> float:
         """Returns the seconds until any node has responded."""
-        started_at = monotonic()
-        await self._send_request(Request(Op.PING), Target(), RequestSettings())
-        return monotonic() - started_at
-
-    async def _look_up_key(self, op: Op, key: bytes | str, options: RequestSettings) -> Reply:
-        cluster = await self._session.ensure_cluster()
-        key = cluster.layout.limits.encode_key(key)
-        request = requests.build_lookup(op, key)
-        return await self._send_request(request, cluster.locate_key(key), options)
-
-    async def _write_key(
-        self, op: Op, key: bytes | str, value: bytes | str, options: RequestSettings
-    ) -> PutResponse:
-        cluster = await self._session.ensure_cluster()
-        limits = cluster.layout.limits
-        key = limits.encode_key(key)
-        request = requests.build_write(op, key, options.context, limits.encode_value(value))
-        reply = await self._send_request(request, cluster.locate_key(key), options)
-        return replies.decode_written(reply)
-
-    async def _write_if(
-        self,
-        op: Op,
-        key: bytes | str,
-        value: bytes | str,
-        condition: Condition,
-        options: RequestSettings,
-    ) -> PutResponse:
-        if options.context:
-            raise TypeError(
-                "a conditional write replaces all values: pass the context as condition"
-            )
-        cluster = await self._session.ensure_cluster()
-        limits = cluster.layout.limits
-        key = limits.encode_key(key)
-        request = requests.build_conditional(op, key, condition, limits.encode_value(value))
-        reply = await self._send_request(request, cluster.locate_key(key), options)
-        outcome = replies.decode_conditional(reply)
-        if isinstance(outcome, PutResponse):
-            return outcome
-        error = ConditionFailedError("the condition is false, nothing was written: see `current`")
-        error.current = outcome
-        raise error
-
-    async def _fetch_default_w(self) -> str | None:
-        own = (known for known in await self.list_keyspaces() if known.id == self._keyspace.id)
-        return next((known.settings.get("w") for known in own), None)
-
-    async def _request_keyspaces(
-        self, action: KeyspaceAction, name: str, settings: Mapping[str, object]
-    ) -> list[KeyspaceInfo]:
-        request = requests.build_keyspace(action, name, settings)
-        # Nodes ignore the keyspace in the header here; it supplies the name for errors.
-        operation = Operation(request, Target(), Keyspace(name or "default"), RequestSettings())
-        return replies.decode_keyspaces(await self._session.run_operation(operation))
-
-    async def _send_request(
-        self, request: Request, target: Target, options: RequestSettings
-    ) -> Reply:
-        return await self._session.run_operation(
-            Operation(request, target, self._keyspace, options)
-        )
+        return await self._runner.run(self._requests.ping())

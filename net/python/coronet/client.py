@@ -1,43 +1,42 @@
 """The blocking client."""
 
-import time
 from collections.abc import Iterable, Iterator
 from copy import copy
 from datetime import timedelta
-from typing import Self, Unpack
+from typing import Any, Self, Unpack
 
-from ._core.requests import collect_keys
-from ._core.update import Merge, Update
-from ._io.loop_thread import LoopThread
-from .async_client import AsyncClient
+from ._native import Blocking, Mutation, Requests
+from ._runners import run_update
 from .errors import CoronetError
-from .mutation import Mutation
 from .options import ClientOptions, Condition, FeedStart, RequestOptions, WriteOptions
 from .responses import (
     ChangeBatch,
     GetResponse,
     KeyspaceInfo,
     ListedKey,
+    Merge,
     MutateResponse,
     Page,
     PutResponse,
     Route,
     Topology,
 )
+from .salted import SaltedKey
 
 
 class Client:
     """`AsyncClient` with methods that block, for all threads of one process.
 
-    One background thread serves the connections. Code of the application, such as a merge function,
-    runs in the calling thread. A write that `KeyboardInterrupt` ends may still be applied.
+    A call runs on the calling thread, and lets other threads run while it waits. A write that
+    `KeyboardInterrupt` ends may still be applied.
     """
 
     def __init__(
         self, addresses: str | Iterable[str] = "127.0.0.1", **options: Unpack[ClientOptions]
     ) -> None:
-        self._client = AsyncClient(addresses, **options)
-        self._thread = LoopThread(self._client.close)
+        listed = addresses if isinstance(addresses, str) else ",".join(addresses)
+        self._requests = Requests(listed, options)
+        self._runner = Blocking()
 
     def __enter__(self) -> Self:
         try:
@@ -52,31 +51,39 @@ class Client:
 
     def connect(self) -> None:
         """Connects through the first address that responds. Otherwise the first request does."""
-        self._thread.run_coroutine(self._client.connect())
+        self._runner.run(self._requests.connect())
 
     def close(self) -> None:
         """Closes the connections, for all keyspaces. Running requests fail."""
-        self._thread.close()
+        self._runner.close()
 
     def keyspace(self, name: str) -> Self:
         """Returns a client for another keyspace that shares this client's connections."""
         client = copy(self)
-        client._client = self._client.keyspace(name)
+        client._requests = self._requests.keyspace(name)
         return client
+
+    def salted(self, key: bytes | str, salts: int, **options: Unpack[RequestOptions]) -> SaltedKey:
+        """Spreads the writes of a hot key over 1 to 255 keys. Sends no request."""
+        return SaltedKey(self._runner, self._requests.salted(key, salts, options))
+
+    def counters(self) -> dict[str, int]:
+        """Returns what this client has done, such as `requests` and `retries`. Sends no request."""
+        return self._requests.counters()
 
     def get(self, key: bytes | str, **options: Unpack[RequestOptions]) -> GetResponse:
         """Reads a key. A key without a value is not an error: `value` is `None`."""
-        return self._thread.run_coroutine(self._client.get(key, **options))
+        return self._runner.run(self._requests.get(key, options))
 
     def put(
         self, key: bytes | str, value: bytes | str, **options: Unpack[WriteOptions]
     ) -> PutResponse:
         """Stores a value. Without a `context` it is blind, and by default replaces all siblings."""
-        return self._thread.run_coroutine(self._client.put(key, value, **options))
+        return self._runner.run(self._requests.put(key, value, options))
 
     def delete(self, key: bytes | str, **options: Unpack[WriteOptions]) -> PutResponse:
         """Deletes a key. With a `context`, a concurrent write survives."""
-        return self._thread.run_coroutine(self._client.delete(key, **options))
+        return self._runner.run(self._requests.delete(key, options))
 
     def put_if(
         self,
@@ -89,23 +96,23 @@ class Client:
 
         Needs a majority of the key's replicas; quorums and durability do not apply.
         """
-        return self._thread.run_coroutine(self._client.put_if(key, value, condition, **options))
+        return self._runner.run(self._requests.write_if(key, value, condition, options))
 
     def delete_if(
         self, key: bytes | str, condition: Condition, **options: Unpack[WriteOptions]
     ) -> PutResponse:
         """Deletes a key if the condition holds; otherwise raises `ConditionFailedError`."""
-        return self._thread.run_coroutine(self._client.delete_if(key, condition, **options))
+        return self._runner.run(self._requests.write_if(key, None, condition, options))
 
     def get_linearizable(self, key: bytes | str, **options: Unpack[RequestOptions]) -> GetResponse:
         """Reads a key in one order with its conditional writes, from a majority of its replicas."""
-        return self._thread.run_coroutine(self._client.get_linearizable(key, **options))
+        return self._runner.run(self._requests.get_linearizable(key, options))
 
     def mutate(
         self, key: bytes | str, mutation: Mutation, **options: Unpack[WriteOptions]
     ) -> MutateResponse:
-        """Changes a counter, set, register or map. A removal should pass a read's `context`."""
-        return self._thread.run_coroutine(self._client.mutate(key, mutation, **options))
+        """Changes a counter, set, register or map, or an expiry. A removal takes a `context`."""
+        return self._runner.run(self._requests.mutate(key, mutation, options))
 
     def update(
         self, key: bytes | str, merge: Merge, **options: Unpack[RequestOptions]
@@ -116,21 +123,13 @@ class Client:
         again, up to 8 times, and may receive its own result. So it must be idempotent: adding to a
         set qualifies, incrementing a counter does not.
         """
-        update = Update(merge, options, self._client._fetch_default_w)
-        while True:
-            current = self._thread.run_coroutine(update.read_key(self._client.get, key))
-            value = update.merge_siblings(current)
-            if value is None:
-                return current
-            with update.track_write():
-                self.put(key, value, context=current.context, **options)
-            time.sleep(update.choose_backoff())
+        return run_update(self._runner, self._requests.start_update(key, options), merge)
 
     def multi_get(
         self, keys: Iterable[bytes | str], **options: Unpack[RequestOptions]
     ) -> list[GetResponse | CoronetError]:
         """Reads keys in parallel. Returns a response or an error for each, in their order."""
-        return self._thread.run_coroutine(self._client.multi_get(collect_keys(keys), **options))
+        return self._runner.run(self._requests.multi_get(keys, options))
 
     def list_keys(
         self, prefix: bytes | str = b"", *, page_size: int = 1000, **options: Unpack[RequestOptions]
@@ -151,9 +150,7 @@ class Client:
         **options: Unpack[RequestOptions],
     ) -> Page:
         """Returns the first page, or the one at the `next_position` of an earlier page."""
-        return self._thread.run_coroutine(
-            self._client.list_page(prefix, position, page_size=page_size, **options)
-        )
+        return self._runner.run(self._requests.list_page(prefix, position, page_size, options))
 
     def read_changes(self, prefix: bytes | str = b"", position: FeedStart = "now") -> ChangeBatch:
         """Returns the changes after the `position` of an earlier batch; waits up to 1 s for one.
@@ -161,36 +158,49 @@ class Client:
         With `"now"` or `"oldest"` it returns only a first position. The keyspace needs the setting
         `feed`. A change may arrive more than once.
         """
-        return self._thread.run_coroutine(self._client.read_changes(prefix, position))
+        return self._runner.run(self._requests.read_changes(prefix, position))
 
     def create_keyspace(self, name: str, **settings: str | int | timedelta) -> KeyspaceInfo:
         """Takes settings such as `conflicts="lww"`. Succeeds if an equal keyspace exists."""
-        return self._thread.run_coroutine(self._client.create_keyspace(name, **settings))
+        return self._runner.run(self._requests.define_keyspace(name, True, settings))
 
     def alter_keyspace(self, name: str, **settings: str | int | timedelta) -> KeyspaceInfo:
         """Changes the named settings; an empty string restores the default."""
-        return self._thread.run_coroutine(self._client.alter_keyspace(name, **settings))
+        return self._runner.run(self._requests.define_keyspace(name, False, settings))
 
     def drop_keyspace(self, name: str) -> None:
         """Deletes the keyspace and its data on all nodes. To reuse it, set `reuse_name`."""
-        self._thread.run_coroutine(self._client.drop_keyspace(name))
+        self._runner.run(self._requests.drop_keyspace(name))
 
     def list_keyspaces(self) -> list[KeyspaceInfo]:
         """Includes `default`."""
-        return self._thread.run_coroutine(self._client.list_keyspaces())
+        return self._runner.run(self._requests.list_keyspaces())
 
     def topology(self) -> Topology | None:
         """Fetches the topology of the cluster; `None` for a standalone node."""
-        return self._thread.run_coroutine(self._client.topology())
+        return self._runner.run(self._requests.topology())
 
     def route(self, key: bytes | str) -> Route:
         """Asks a replica where it serves a key. For diagnosis: requests are routed without it."""
-        return self._thread.run_coroutine(self._client.route(key))
+        return self._runner.run(self._requests.route(key))
 
     def stats(self) -> dict[str, int]:
         """Reads the counters of the node through which the client found the cluster."""
-        return self._thread.run_coroutine(self._client.stats())
+        return self._runner.run(self._requests.stats())
+
+    def node_status(self) -> dict[str, Any]:
+        """Reads load, latency, hot keys and the view of the cluster of that node."""
+        return self._runner.run(self._requests.node_status())
+
+    def admin(self, *command: str, **options: Unpack[RequestOptions]) -> dict[str, int]:
+        """Gives that node a command, as in `admin("repair", "carts")`, and returns its counters.
+
+        The commands are `set NAME VALUE`, `repair KEYSPACE`, `compact KEYSPACE`, `scrub`,
+        `create-checkpoint NAME`, `list-checkpoints` and `remove-checkpoint NAME`. A repair,
+        compaction or scrub goes on after the reply.
+        """
+        return self._runner.run(self._requests.admin(command, options))
 
     def ping(self) -> float:
         """Returns the seconds until any node has responded."""
-        return self._thread.run_coroutine(self._client.ping())
+        return self._runner.run(self._requests.ping())

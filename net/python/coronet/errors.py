@@ -6,9 +6,6 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from .responses import GetResponse
 
-_RETRYABLE_BIT = 0x4000
-_POSSIBLY_APPLIED_BIT = 0x8000
-
 
 class ErrorCode(IntEnum):
     """Why a node did not execute a request; see "Status and errors" in PROTOCOL.md."""
@@ -103,8 +100,6 @@ class ServerError(CoronetError):
     """The node replied with an error."""
 
     code: int
-    retry_after: float = 0.0
-    """Seconds that the node asks the client to wait."""
     explanation: dict[str, Any] | None = None
     """How the last attempt was served, if the request set `explain`."""
 
@@ -123,23 +118,3 @@ class UnknownKeyspaceError(ServerError):
 
 class AccessError(ServerError):
     """The login is missing or wrong, or the user lacks the right."""
-
-
-_ERROR_TYPES: dict[int, type[ServerError]] = {
-    ErrorCode.BUSY: BusyError,
-    ErrorCode.NOT_ENOUGH_REPLICAS: NotEnoughReplicasError,
-    ErrorCode.UNKNOWN_KEYSPACE: UnknownKeyspaceError,
-    ErrorCode.UNAUTHENTICATED: AccessError,
-    ErrorCode.DENIED: AccessError,
-}
-
-
-def create_server_error(status: int, text: str = "", *, is_write: bool = False) -> ServerError:
-    """Classifies a status by its bits, which also covers the errors of later versions."""
-    code = next((code for code in ErrorCode if code == status), None)
-    name = code.name.lower().replace("_", " ") if code else f"error {status:#06x}"
-    error = _ERROR_TYPES.get(status, ServerError)(f"{name}: {text}" if text else name)
-    error.code = code or status
-    error.is_retryable = bool(status & _RETRYABLE_BIT) or code is ErrorCode.IN_DOUBT
-    error.possibly_applied = is_write and bool(status & _POSSIBLY_APPLIED_BIT)
-    return error

@@ -4,7 +4,7 @@ from datetime import timedelta
 from ssl import SSLContext
 from typing import Literal, TypedDict
 
-from .tls import TlsFiles
+from ._native import TlsFiles
 
 Condition = bytes | Literal["absent", "present"]
 """A context holds if the key has a value, and was not written since that response."""
@@ -25,7 +25,8 @@ class ClientOptions(TypedDict, total=False):
     """Longest wait for one node while another could serve the request. Default 2.
 
     A write from 32 KiB on gets it once more for each 512 KiB or part of them, up to half of its
-    whole timeout or of its time to live.
+    whole timeout or of its time to live. A slow read asks a second node much earlier: after the p99
+    of the recent reads, and at least 1/200 of this time.
     """
     stall_timeout: float | timedelta
     """A timeout closes the connection if it has owed a reply and been silent so long. Default 5."""
@@ -38,7 +39,7 @@ class ClientOptions(TypedDict, total=False):
     pinned: bool
     """Sends every request to the first node that responds, without failover."""
     tls: SSLContext | TlsFiles | None
-    """Encrypts all connections. A client certificate logs its user in; `TlsFiles` renews it."""
+    """Encrypts all connections. Of an `SSLContext`, only the loaded authorities count."""
     user: str | None
     password: str | bytes
     """Without `tls` it is sent only to loopback addresses."""
@@ -62,7 +63,7 @@ class RequestOptions(TypedDict, total=False):
     monotonic: bool
     """No later strict read with the same R misses what this read returns."""
     ttl: float | timedelta | None
-    """Lifetime of the written value, from the attempt that is applied."""
+    """Lifetime of the written value, from the attempt that is applied; `math.inf` for no end."""
     timeout: float | timedelta | None
     """Replaces the client's `request_timeout`."""
     max_retries: int | None

@@ -1,11 +1,11 @@
 """Results of requests. Node ids are 32 hexadecimal digits, as in logs and `coronet status`."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import IntFlag
 from typing import Any, TypeAlias
 
-from .errors import SiblingsError
-from .options import Condition
+from ._native import GetResponse as GetResponse
 
 TypedValue: TypeAlias = int | set[bytes] | bytes | dict[bytes, "TypedValue"]
 """A counter, set, register or map."""
@@ -18,6 +18,10 @@ class ReplyFlags(IntFlag):
     SLOPPY = 1 << 2
     REPAIRED = 1 << 3
     HEDGED = 1 << 4
+
+
+# Calling the class for each reply would take longer than all else.
+_ALL_FLAGS = tuple(map(ReplyFlags, range(32)))
 
 
 @dataclass(slots=True)
@@ -47,58 +51,14 @@ class Sibling:
     """Seconds since 1970."""
 
 
+Merge = Callable[[list[Sibling]], bytes | str | None]
+"""The function of an `update`."""
+
+
 @dataclass(slots=True)
 class TypedSibling(Sibling):
     typed: TypedValue
     """What `value` encodes."""
-
-
-@dataclass(slots=True)
-class GetResponse:
-    siblings: list[Sibling]
-    """Empty if the key has no value."""
-    context: bytes
-    """Pass it to the next write of this key to replace the siblings. Opaque; may be stored."""
-    info: ReplyInfo
-
-    @property
-    def value(self) -> bytes | None:
-        """Raises `SiblingsError` if the key has values that differ.
-
-        A write with the context would replace those that the program has not seen.
-        """
-        only = self._find_only_sibling()
-        return only.value if only else None
-
-    @property
-    def newest_value(self) -> bytes | None:
-        """The value with the latest timestamp, as with last write wins. Ignores other siblings."""
-        if not self.siblings:
-            return None
-        # Of equal timestamps the last counts, as in the Rust client.
-        return max(reversed(self.siblings), key=lambda sibling: sibling.hlc).value
-
-    @property
-    def unchanged(self) -> Condition:
-        """The condition that the key is as this read has found it, with or without a value."""
-        return self.context if self.siblings else "absent"
-
-    @property
-    def typed_value(self) -> TypedValue | None:
-        """`None` if the key has no value, or plain bytes. Raises like `value`."""
-        only = self._find_only_sibling()
-        return only.typed if isinstance(only, TypedSibling) else None
-
-    def _find_only_sibling(self) -> Sibling | None:
-        if not self.siblings:
-            return None
-        first, *others = self.siblings
-        if any(type(it) is not type(first) or it.value != first.value for it in others):
-            raise SiblingsError(
-                f"the key has {len(self.siblings)} concurrent values: merge its `siblings` and "
-                "write the result with its context, as `update` does, or take `newest_value`"
-            )
-        return first
 
 
 @dataclass(slots=True)

@@ -7,9 +7,7 @@ from dataclasses import astuple, dataclass
 from struct import pack, unpack
 from typing import cast
 
-from coronet._core.frame import Op, RequestHeader, seal_frame
-from coronet._core.reader import FieldReader
-from coronet._core.requests import Limits
+from .wire import FieldReader, Limits, Op, RequestHeader, seal_frame
 
 PARTITIONS = 64
 HEADER_FORMAT = "<BBHQIHBBHHQ"
@@ -98,6 +96,7 @@ class FakeConn(asyncio.Protocol):
     def __init__(self, node: "FakeNode") -> None:
         self.node = node
         self.core = 0
+        self.reads = 0
         self._input = bytearray()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -107,6 +106,7 @@ class FakeConn(asyncio.Protocol):
             self.transport.abort()
 
     def data_received(self, data: bytes) -> None:
+        self.reads += 1
         self._input += data
         while len(self._input) >= (end := 4 + int.from_bytes(self._input[:4], "little")):
             request = Received(self, bytes(self._input[8:end]))

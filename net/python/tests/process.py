@@ -1,7 +1,6 @@
 """Runs `coronetd` and `coronet` for tests.
 
-`CORONETD` and `CORONET` name the programs. `NODE_ADDRESSES` has five loopback addresses, separated
-by commas, each with three free ports in a row. `tools/tests/process/python.rs` sets them.
+`CORONETD` and `CORONET` name the programs. The nodes use 50 ports from `PORT` on.
 """
 
 import os
@@ -9,18 +8,14 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from unittest import SkipTest
-
-from coronet._core.address import parse_address
 
 from .support import poll_for
 
-if "NODE_ADDRESSES" not in os.environ:
-    raise SkipTest("set CORONETD, CORONET and NODE_ADDRESSES to test against real nodes")
-
 CORONETD = os.path.abspath(os.environ["CORONETD"])
 CORONET = os.path.abspath(os.environ["CORONET"])
-STANDALONE_ADDRESS, SECURE_ADDRESS, *CLUSTER_ADDRESSES = os.environ["NODE_ADDRESSES"].split(",")
+STANDALONE_ADDRESS, SECURE_ADDRESS, *CLUSTER_ADDRESSES = (
+    f"127.0.0.1:{int(os.environ['PORT']) + offset}" for offset in range(0, 50, 10)
+)
 # A node rejects unknown variables, such as those that configure other tests.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("CORONET_")}
 
@@ -33,7 +28,7 @@ def run_coronet(directory: Path, line: str) -> bytes:
 
 
 def offset_port(address: str, offset: int) -> str:
-    return f"127.0.0.1:{parse_address(address).port + offset}"
+    return f"127.0.0.1:{int(address.split(':')[1]) + offset}"
 
 
 @contextmanager
@@ -41,7 +36,7 @@ def run_node(
     directory: Path, address: str, cores: int, **settings: str
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Waits until the node listens, and kills it at the end."""
-    port = str(parse_address(address).port)
+    port = address.split(":")[1]
     cores = min(cores, len(os.sched_getaffinity(0)))
     command = [CORONETD, "dev", "--cores", str(cores), "--port", port, "--data-dir", port]
     settings["listen_peers"] = offset_port(address, 1)

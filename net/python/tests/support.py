@@ -9,9 +9,9 @@ from typing import TypeVar, Unpack
 from unittest import IsolatedAsyncioTestCase
 
 from coronet import AsyncClient, ClientOptions
-from coronet._core.routing import find_partition
 
 from .fake import PARTITIONS, FakeNode, Handler, NodeConfig, Received, prefix_length
+from .wire import compute_xxh3, find_partition
 
 E = TypeVar("E", bound=Exception)
 
@@ -57,7 +57,7 @@ def announce_topology(
         table += pack("<HH", partition % len(nodes), (partition + 1) % len(nodes))
     for node in nodes:
         node.config.epoch = epoch
-        node.config.topology = body + prefix_length(4, table + bytes(8)) + bytes(2)
+        node.config.topology = body + prefix_length(4, table + pack("<Q", compute_xxh3(table))) + bytes(2)
 
 
 class ScriptedTest(IsolatedAsyncioTestCase):

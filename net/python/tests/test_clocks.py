@@ -1,9 +1,7 @@
 """The times in a write when clocks differ, step or stop."""
 
 import asyncio
-import time
 from struct import pack
-from unittest.mock import patch
 
 from .fake import NodeConfig, Received, follow_script
 from .support import ScriptedTest, find_key
@@ -35,9 +33,8 @@ class ClockTest(ScriptedTest):
         nodes = await self.start_cluster(3, script)
         nodes[1].config.clock_us = 9 * HOUR_MICROS
         client = await self.connect(*nodes)
-        with patch("coronet._core.clock._MAX_SKEW_MICROS", HOUR_MICROS):
-            for partition in range(3):
-                await client.put(find_key(partition), "v")
+        for partition in range(3):
+            await client.put(find_key(partition), "v")
         self.assertIn(self.log[2].header.first_attempt_us or 0, range(1_900_000, HOUR_MICROS))
 
     async def test_first_attempts_follow_a_clock_that_steps_back(self) -> None:
@@ -48,11 +45,3 @@ class ClockTest(ScriptedTest):
         await asyncio.sleep(1.1)
         await client.put("k", "v")
         self.assertEqual(self.list_hours()[-1], 0)
-
-    async def test_first_write_after_a_suspend_has_the_time_of_the_node(self) -> None:
-        node = await self.start_node()
-        client = await self.connect(node)
-        node.config.clock_us = 2 * HOUR_MICROS
-        with patch("time.time", return_value=time.time() + 7200):
-            await client.put("k", "v")
-        self.assertEqual(self.list_hours(), [2])

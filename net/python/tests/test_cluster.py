@@ -10,11 +10,10 @@ from coronet import (
     ServerError,
     UnknownKeyspaceError,
 )
-from coronet._core.routing import find_partition
-from coronet._core.xxh3 import compute_xxh3
 
 from .fake import PARTITIONS, Received, follow_script, refuse_with
 from .support import KEY, ScriptedTest, announce_topology, find_key
+from .wire import compute_xxh3, find_partition
 
 
 class RoutingTest(ScriptedTest):
@@ -98,7 +97,7 @@ class FailoverTest(ScriptedTest):
         nodes = await self.start_cluster(3, refuse_with(ErrorCode.UNKNOWN_KEYSPACE))
         client = await self.connect(*nodes)
         error = await self.expect_error(UnknownKeyspaceError, client.keyspace("crats").get(KEY))
-        self.assertIn("'crats'", str(error))
+        self.assertIn('"crats"', str(error))
         self.assertEqual(self.take_receivers(), [0, 1, 2])
 
     async def test_server_error_takes_precedence_over_unreachable_node(self) -> None:
@@ -155,3 +154,15 @@ class FailoverTest(ScriptedTest):
         await client.put(KEY, "v")
         self.assertTrue(self.log[0].header.is_retry)
         self.assertEqual(self.take_receivers(), [1])
+
+
+class HedgeTest(ScriptedTest):
+    async def test_read_leaves_a_silent_node_and_reports_it(self) -> None:
+        nodes = await self.start_cluster(2)
+        nodes[0].handle = Received.ignore
+        client = await self.connect(nodes[0])
+        with self.assertLogs("coronet", "WARNING") as logs:
+            self.assertEqual((await client.get(KEY)).value, KEY)
+        self.assertIn(f"node {nodes[0].address} is silent", logs.output[0])
+        counters = client.counters()
+        self.assertEqual([counters[name] for name in ("hedges_won", "node_failures")], [1, 0])

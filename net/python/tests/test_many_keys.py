@@ -3,9 +3,6 @@
 from struct import pack, unpack
 
 from coronet import ErrorCode, GetResponse
-from coronet._core.frame import Op
-from coronet._core.requests import Limits
-from coronet._core.routing import find_core, find_partition
 
 from .fake import (
     FLAG_MORE,
@@ -17,6 +14,7 @@ from .fake import (
     prefix_length,
 )
 from .support import ScriptedTest
+from .wire import Limits, Op, find_core, find_partition
 
 CORES = 3
 STATUS_BY_FIRST_BYTE = {b"n": 1, b"c": ErrorCode.CORRUPTION, b"b": ErrorCode.BUSY}

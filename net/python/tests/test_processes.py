@@ -2,15 +2,16 @@
 
 import asyncio
 import os
+import pickle
 import shutil
 import ssl
+import time
 from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 from unittest import IsolatedAsyncioTestCase, TestCase
-from unittest.mock import patch
 
 from coronet import (
     AccessError,
@@ -28,7 +29,6 @@ from coronet import (
     SiblingsError,
     TlsFiles,
 )
-from coronet._core.routing import find_partition
 
 from .process import (
     CLUSTER_ADDRESSES,
@@ -39,6 +39,7 @@ from .process import (
     run_node,
 )
 from .support import LONG_TIMEOUTS, poll_for
+from .wire import find_partition
 
 
 class StandaloneTest(TestCase):
@@ -155,10 +156,33 @@ class StandaloneTest(TestCase):
             for token in [os.urandom(16)] * 2:
                 self.assertEqual(self.client.mutate("user", mutation, token=token).result, result)
         expected = {b"name": b"bea", b"stats": {b"score": -3}, b"tags": {b"b"}}
-        self.assertEqual(self.client.get("user").typed_value, expected)
+        found = self.client.get("user")
+        copy = pickle.loads(pickle.dumps(found))
+        self.assertEqual((copy, copy.typed_value), (found, expected))
         with self.assertRaises(ServerError) as raised:
             self.client.mutate("user", Mutation.increment())
         self.assertEqual(raised.exception.code, ErrorCode.WRONG_TYPE)
+
+    def test_salted_key_spreads_its_writes_and_reads_the_last(self) -> None:
+        hot = self.client.salted("hot", 3)
+        for value in "abcd":
+            hot.put(value)
+        self.assertEqual((hot.get(), len(hot.siblings())), (b"d", 3))
+        self.assertEqual(hot.update(lambda found: found[0].value * 2).value, b"bb")
+        hot.delete()
+        self.assertEqual(list(self.client.list_keys("hot")), [])
+
+    def test_administration_reaches_the_node(self) -> None:
+        self.client.admin("create-checkpoint", "daily")
+        self.assertEqual(self.client.admin("list-checkpoints")["complete.daily"], 1)
+        self.assertEqual(self.client.node_status()["readiness"], "ok")
+        self.assertRaises(ValueError, self.client.admin, "repair")
+
+    def test_touch_of_a_plain_value_needs_a_lifetime(self) -> None:
+        self.client.put("plain", "v")
+        with self.assertRaisesRegex(ServerError, "time to live"):
+            self.client.mutate("plain", Mutation.touch())
+        self.assertEqual(self.client.mutate("absent", Mutation.touch(), ttl=60).result, 0)
 
     def test_large_values_round_trip(self) -> None:
         value = os.urandom(4_000_000)
@@ -230,11 +254,13 @@ class SecurityTest(TestCase):
         self.assertEqual(client.get("shop/a").value, bytes(100_000))
         self.assertRaisesRegex(AccessError, "denied", client.get, "other")
 
-    def test_certificate_logs_its_user_in(self) -> None:
-        self.tls.load_cert_chain(
-            self.directory / "user-admin.crt", self.directory / "user-admin.key"
-        )
-        self.connect(tls=self.tls).put("other", "v")
+    def test_certificate_logs_its_user_in_and_an_ssl_context_names_the_way(self) -> None:
+        files = [self.directory / name for name in ("ca.crt", "user-admin.crt", "user-admin.key")]
+        self.connect(tls=TlsFiles(*files)).put("other", "v")
+        self.tls.load_cert_chain(*files[1:])
+        self.assertRaisesRegex(AccessError, "TlsFiles", self.connect, tls=self.tls)
+        self.tls.check_hostname = False
+        self.assertRaisesRegex(ValueError, "TlsFiles", self.connect, tls=self.tls)
 
     def test_new_connections_use_renewed_files(self) -> None:
         own = Path(self.enterContext(TemporaryDirectory()))
@@ -251,8 +277,11 @@ class SecurityTest(TestCase):
 
     def test_login_survives_a_new_reading_of_the_clock(self) -> None:
         client = self.connect(tls=self.tls, user="shop", password=self.password)
-        with patch("time.time", return_value=0):
-            written = client.put("shop/session", "v", ttl=7200, max_retries=0)
+        client.get("shop/session")
+        # A read of the feed needs a reading of at most this age.
+        time.sleep(5.1)
+        self.assertRaises(ServerError, client.read_changes, "shop/")
+        written = client.put("shop/session", "v", ttl=7200, max_retries=0)
         expires_at = client.get("shop/session").siblings[0].expires_at or 0
         self.assertEqual(round((expires_at - (written.hlc >> 12) / 1e6) / 3600), 2)
 

@@ -2,14 +2,8 @@
 
 import asyncio
 import time
-from unittest.mock import Mock, patch
 
-from coronet import AsyncClient, BusyError, ConnectError, ErrorCode
-from coronet._core.call import Call, Operation
-from coronet._core.clock import ServerClock
-from coronet._core.frame import Op, Request, encode_request
-from coronet._core.settings import ClientSettings, RequestSettings
-from coronet._io.link import Link
+from coronet import AsyncClient, BusyError, ErrorCode, ServerError
 
 from .fake import NodeConfig, Received, follow_script, refuse_with
 from .support import WAIT_TIMEOUT, ScriptedTest
@@ -21,7 +15,7 @@ class QueueTest(ScriptedTest):
         await self.check_second_write_is_busy(client)
 
     async def check_second_write_is_busy(self, client: AsyncClient) -> None:
-        first = asyncio.create_task(client.put("k", "v"))
+        first = asyncio.create_task(client.get("k"))
         await self.wait_for_requests(1)
         second = asyncio.create_task(client.put("k", "v", timeout=2))
         self.log[0].header.request_id += 100
@@ -33,9 +27,11 @@ class QueueTest(ScriptedTest):
         first.cancel()
 
     async def test_write_whose_reading_of_the_clock_waits_behind_others_is_busy(self) -> None:
-        client = await self.connect(await self.start_node(Received.ignore, NodeConfig(in_flight=1)))
-        with patch.object(Link, "needs_clock", side_effect=[False, True]):
-            await self.check_second_write_is_busy(client)
+        script = follow_script(refuse_with(ErrorCode.TOO_OLD), Received.ignore)
+        client = await self.connect(await self.start_node(script, NodeConfig(in_flight=1)))
+        await self.expect_error(ServerError, client.put("k", "v", max_retries=0))
+        self.log.clear()
+        await self.check_second_write_is_busy(client)
 
     async def test_wait_behind_other_requests_takes_no_time_from_an_attempt(self) -> None:
         nodes = await self.start_cluster(2, follow_script(Received.serve, Received.ignore))
@@ -58,19 +54,6 @@ class QueueTest(ScriptedTest):
         time.sleep(1)
         self.assertEqual((await write).hlc, 7)
 
-    async def test_event_loop_runs_between_bursts_of_requests(self) -> None:
-        client = await self.connect(await self.start_node())
-        await client.put("k", "v")
-        # As if the socket took all at once.
-        with (
-            patch.object(Link, "pause_writing"),
-            patch("coronet._core.call.encode_request", wraps=encode_request) as encode,
-        ):
-            writes = asyncio.gather(*(client.put("k", bytes(300_000)) for _ in range(12)))
-            await asyncio.sleep(0)
-            self.assertEqual(encode.call_count, 4)
-            await writes
-
     async def test_busy_is_not_retried_in_the_last_quarter_of_the_time(self) -> None:
         """With its jitter, half of the pauses would end within the last quarter."""
         node = await self.start_node(refuse_with(ErrorCode.BUSY, 1_000_000))
@@ -87,15 +70,12 @@ class QueueTest(ScriptedTest):
         await client.put("k", bytes(4_000_000), ttl=400)
         self.assertEqual([round(it.header.deadline_us / 1e8) for it in self.log], [1, 2, 3, 5, 2])
 
-    async def test_large_write_waits_as_long_as_others_once_a_node_has_failed(self) -> None:
-        options = RequestSettings(timeout=10)
-        write = Operation(Request(Op.PUT, bytes(1 << 20)), Mock(), Mock(), options)
-        call = Call(write, ClientSettings(), ServerClock(), 0)
-        call.begin_attempt(True, 0)
-        self.assertEqual(call.limit_wait(), 5)
-        error = ConnectError("refused")
-        call.plan_retry(call.record_failure(error), error, 5)
-        self.assertEqual(call.limit_wait(), 8)
+    async def test_unresponsive_node_leaves_time_for_another_one(self) -> None:
+        client = await self.connect(*await self.start_cluster(2), attempt_timeout=200)
+        for timeout in (1000, 60):
+            await client.put("k", "v", timeout=timeout)
+        await client.put("k", "v", timeout=1000, token=None)
+        self.assertEqual([round(it.header.deadline_us / 1e7) for it in self.log], [20, 3, 100])
 
     async def test_large_write_is_not_retried_after_busy_in_the_last_half_of_the_time(self) -> None:
         node = await self.start_node(refuse_with(ErrorCode.BUSY, 1_000_000))

@@ -26,7 +26,7 @@ class RetryTest(ScriptedTest):
         client = await self.connect(await self.start_node(refuse_with(ErrorCode.BUSY, 600_000)))
         error = await self.expect_error(BusyError, client.put("k", "v"))
         self.assertEqual((error.is_retryable, error.possibly_applied), (True, False))
-        self.assertEqual(str(error), "busy: as scripted")
+        self.assertEqual(str(error), "busy, not applied: as scripted")
         self.assertEqual(len(self.log), 1)
 
     async def test_permanent_error_is_not_retried(self) -> None:

@@ -3,11 +3,11 @@
 import asyncio
 
 from coronet import ErrorCode, ServerError
-from coronet._core.frame import Op
-from coronet._core.update import Merge
+from coronet.responses import Merge
 
 from .fake import Received, encode_siblings, follow_script, refuse_with
 from .support import ScriptedTest
+from .wire import Op
 
 
 class Register:

@@ -38,7 +38,6 @@ mod openapi;
 mod operations;
 mod ordering;
 mod prove;
-mod python;
 mod records;
 mod regions;
 mod removal;

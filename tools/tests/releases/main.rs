@@ -60,7 +60,8 @@ fn samples_hold_after_crashes_during_the_raise() {
     run_on_programs("check_raise.py", &[]);
 }
 
+/// `.ci/test-python` also runs the programs in Python.
 #[test]
 fn code_of_the_manual_runs_as_shown() {
-    run_on_programs("../tests/releases/manual/run.py", &[]);
+    run_on_programs("../tests/releases/manual/run.py", &["--no-python"]);
 }

@@ -79,7 +79,6 @@ class Terminal:
             "PATH": f"{directory}:{os.environ['PATH']}",
             "HOME": str(directory),
             "CURL_HOME": str(directory),
-            "PYTHONPATH": str(ROOT / "net/python"),
             "NO_COLOR": "1",
         }
 
@@ -253,11 +252,12 @@ def main() -> None:
     parser.add_argument("coronet", type=Path)
     parser.add_argument("coronetd", type=Path)
     parser.add_argument("--port", type=int, default=30_100, help=f"look for {PORTS} free ports from this one on")
+    parser.add_argument("--no-python", action="store_true", help="leave out the programs that need the Python client")
     args = parser.parse_args()
     pages = [list(read_examples(ROOT / "docs/using" / page)) for page in PAGES]
     if not all(pages):
         sys.exit(f"one of {PAGES} has no code: remove it from this test")
-    examples = [example for page in pages for example in page]
+    examples = [example for page in pages for example in page if not (args.no_python and example.language == "python")]
     port = next(first for first in range(args.port, 65_000, PORTS) if all(is_free(first + n) for n in range(PORTS)))
     with TemporaryDirectory() as directory, ExitStack() as cleanup:
         terminal = Terminal(Path(directory), args.coronet.resolve(), args.coronetd.resolve(), port)
