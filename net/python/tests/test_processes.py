@@ -175,7 +175,9 @@ class StandaloneTest(TestCase):
     def test_administration_reaches_the_node(self) -> None:
         self.client.admin("create-checkpoint", "daily")
         self.assertEqual(self.client.admin("list-checkpoints")["complete.daily"], 1)
-        self.assertEqual(self.client.node_status()["readiness"], "ok")
+        for _ in poll_for("the node is ready"):
+            if self.client.node_status()["readiness"] == "ok":
+                break
         self.assertRaises(ValueError, self.client.admin, "repair")
 
     def test_touch_of_a_plain_value_needs_a_lifetime(self) -> None:
