@@ -26,7 +26,7 @@ pub struct MutateArgs {
     /// Change this field of a map. Repeat the option for nested maps.
     #[arg(long, value_name = "FIELD")]
     at: Vec<OsString>,
-    /// Let the whole key expire after this time: seconds, or with a unit as in `30s` and `2h`.
+    /// Let the whole key expire after this time: seconds, a time such as `30s` or `2h`, or `never`.
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     ttl: Option<Duration>,
     #[command(flatten)]

@@ -225,8 +225,8 @@ pub struct PutArgs {
     /// Value to store, or `-` for standard input. Defaults to piped input that is not empty.
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
-    /// Let the value expire after this time, overriding the keyspace: seconds, or with a unit as
-    /// in `30s` and `2h`.
+    /// Let the value expire after this time, overriding the keyspace: seconds, a time such as
+    /// `30s` or `2h`, or `never`.
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     pub ttl: Option<Duration>,
     #[command(flatten)]
@@ -258,10 +258,17 @@ impl UnchangedArg {
     }
 }
 
+impl Command {
+    pub fn takes_value_from_input(&self) -> bool {
+        matches!(self, Command::Put(args) if args.value.as_ref().is_none_or(|it| it == "-"))
+    }
+}
+
 pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
     let ttl =
         coronet_net::text::parse_lifetime(text).or((text == "never").then_some(Duration::MAX));
-    ttl.ok_or("not a time: write seconds or never, or add a unit as in 30s, 5min or 2h")
+    ttl.filter(|ttl| !ttl.is_zero())
+        .ok_or("not a time above 0: write seconds or never, or add a unit as in 30s, 5min or 2h")
 }
 
 #[derive(Debug, Args)]

@@ -166,6 +166,31 @@ fn shell_script_remembers_its_keyspace_and_ends_at_a_failure() {
 }
 
 #[test]
+fn value_survives_a_lifetime_of_zero_and_a_script_as_its_input() {
+    let (_scratch, server) = start_node();
+    let addr = &server.addr;
+    run_line(addr, "set k old");
+    expect_failure(addr, "put k new --ttl 0", 2, "never");
+    expect_failure(addr, "mutate k touch --ttl 0s", 2, "never");
+    for script in ["put k -\n".to_owned(), format!("put k - --addr {addr}\n")] {
+        assert_eq!(pipe_input(addr, "shell", &script).status.code(), Some(2));
+    }
+    assert_eq!(run_line(addr, "get k"), "old");
+}
+
+#[test]
+fn shell_script_fails_if_its_output_is_closed() {
+    let (_scratch, server) = start_node();
+    let mut command = support::build_command(&server.addr, &["shell"]);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    drop(child.stdout.take());
+    // A program that another test starts may hold the pipe for a moment, but reads none of it.
+    let script = format!("set k {}\nget k\nset later 1\n", "v".repeat(200_000));
+    let _ = child.stdin.take().unwrap().write_all(script.as_bytes());
+    assert_eq!(child.wait().unwrap().code(), Some(1));
+}
+
+#[test]
 fn shell_keeps_its_connections_for_commands_on_keys() {
     let (_scratch, server) = start_node();
     run_line(&server.addr, "keyspace create carts");

@@ -8,17 +8,20 @@ mod complete;
 mod session;
 
 use std::io::IsTerminal;
+use std::iter::once;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 
 use anstream::eprintln;
+use clap::Parser;
 use coronet_net::text::read_lines;
 use coronet_server::config::expand_path;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
 
+use super::options::CliArgs;
 use crate::common::exit::{CliError, Exit};
 use crate::common::login::Login;
 use session::Session;
@@ -32,14 +35,17 @@ struct Shell {
     program: PathBuf,
     addr: String,
     keyspace: String,
+    is_script: bool,
 }
 
 pub fn run(addr: &str, keyspace: &str) -> Result<ExitCode, CliError> {
     let program =
         std::env::current_exe().map_err(|e| CliError::local("cannot find coronet", &e))?;
-    let mut shell = Shell { program, addr: addr.to_owned(), keyspace: keyspace.to_owned() };
+    let is_script = !std::io::stdin().is_terminal();
+    let mut shell =
+        Shell { program, addr: addr.to_owned(), keyspace: keyspace.to_owned(), is_script };
     let session = &mut Session::new()?;
-    if !std::io::stdin().is_terminal() {
+    if is_script {
         return shell.run_script(session);
     }
     shell.run_prompt(session).map_err(|e| {
@@ -50,10 +56,12 @@ pub fn run(addr: &str, keyspace: &str) -> Result<ExitCode, CliError> {
 
 impl Shell {
     fn run_script(&mut self, session: &mut Session) -> Result<ExitCode, CliError> {
+        // The remaining lines do not run then.
+        super::EXIT_ON_CLOSED_OUTPUT.get_or_init(|| Exit::Failed as u8);
         for (line, number) in read_lines(std::io::stdin().lock()).zip(1_u64..) {
             let line = line.map_err(|e| CliError::local("cannot read standard input", &e))?;
             let locate = |e: CliError| CliError::new(e.exit, format!("line {number}: {e}"));
-            match self.execute_line(session, &line, Stdio::null()).map_err(locate)? {
+            match self.execute_line(session, &line).map_err(locate)? {
                 Some(0) => {}
                 Some(code) => {
                     eprintln!("coronet: the script ends at line {number} with exit code {code}");
@@ -98,7 +106,7 @@ impl Shell {
                 );
                 history = None;
             }
-            match self.execute_line(session, &line, Stdio::inherit()) {
+            match self.execute_line(session, &line) {
                 Ok(None) => return Ok(()),
                 Ok(Some(_)) => {}
                 Err(error) => eprintln!("coronet: {error}"),
@@ -107,14 +115,10 @@ impl Shell {
     }
 
     /// Returns the exit code of the line, or `None` if it ends the shell.
-    fn execute_line(
-        &mut self,
-        session: &mut Session,
-        line: &str,
-        input: Stdio,
-    ) -> Result<Option<u8>, CliError> {
-        let words = shlex::split(line)
-            .ok_or_else(|| CliError::usage("a quote is open: close it, or escape it with \\"))?;
+    fn execute_line(&mut self, session: &mut Session, line: &str) -> Result<Option<u8>, CliError> {
+        let words = shlex::split(line).ok_or_else(|| {
+            CliError::usage("a quote is open, or the line ends in \\: a command has one line")
+        })?;
         match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             [] => {}
             ["exit" | "quit"] => return Ok(None),
@@ -130,7 +134,13 @@ impl Shell {
             _ if let Some(exit) = session.try_execute(&words, &self.addr, &self.keyspace) => {
                 return Ok(Some(exit as u8));
             }
+            _ if self.is_script && takes_value_from_input(&words) => {
+                return Err(CliError::usage(
+                    "standard input is the script, nothing was stored: write the value in the line",
+                ));
+            }
             _ => {
+                let input = if self.is_script { Stdio::null() } else { Stdio::inherit() };
                 let status = self.build_command().args(&words).stdin(input).status();
                 let status = status.map_err(|e| CliError::local("cannot run coronet", &e))?;
                 return Ok(Some(status.code().map_or(Exit::Interrupted as u8, |code| code as u8)));
@@ -160,6 +170,11 @@ impl Shell {
         let lines = self.capture_lines(&["keyspace", "ls"]);
         lines.iter().filter_map(|line| line.split(' ').next()).map(String::from).collect()
     }
+}
+
+fn takes_value_from_input(words: &[String]) -> bool {
+    let parsed = CliArgs::try_parse_from(once("coronet").chain(words.iter().map(String::as_str)));
+    parsed.is_ok_and(|it| it.command.takes_value_from_input())
 }
 
 /// Whether a URL in the line may have a login, before its host or among its parameters.

@@ -48,8 +48,7 @@ impl Session {
         let given = matches.remove_one::<String>("in_keyspace").filter(|_| is_given);
         let keyspace = given.as_deref().unwrap_or(keyspace);
         let command = Command::from_arg_matches_mut(&mut matches).ok()?;
-        if matches!(&command, Command::Put(args) if args.value.as_ref().is_none_or(|it| it == "-"))
-        {
+        if command.takes_value_from_input() {
             return None;
         }
         let request = key_commands::find_request(&command)?;
