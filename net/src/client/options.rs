@@ -88,7 +88,7 @@ impl RequestOptions {
     }
 
     /// Lifetime of the written value, instead of that of the keyspace. Counts from the attempt
-    /// that is applied. With [`Duration::MAX`] the value never expires.
+    /// that is applied. With [`Duration::MAX`] the value never expires, and with zero at once.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);

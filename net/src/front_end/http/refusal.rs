@@ -11,6 +11,8 @@ pub(super) const TOO_LARGE: &str = "too_large";
 pub(super) struct Refusal {
     pub(super) status: u16,
     pub(super) text: Cow<'static, str>,
+    /// Set if the status does not imply it.
+    code: Option<ErrorCode>,
     /// Value of the `Allow` header in a 405 response.
     pub(super) allow: Option<&'static str>,
     /// The connection closes after the response, for example because the framing is lost.
@@ -19,7 +21,12 @@ pub(super) struct Refusal {
 
 impl Refusal {
     pub(super) fn new(status: u16, text: impl Into<Cow<'static, str>>) -> Self {
-        Refusal { status, text: text.into(), allow: None, is_fatal: false }
+        Refusal { status, text: text.into(), code: None, allow: None, is_fatal: false }
+    }
+
+    /// With the code that the node has for the same fault.
+    pub(super) fn with_code(code: ErrorCode, text: &'static str) -> Self {
+        Refusal { code: Some(code), ..Refusal::new(to_http_status(code), text) }
     }
 
     pub(super) fn fatal(status: u16, text: impl Into<Cow<'static, str>>) -> Self {
@@ -38,6 +45,7 @@ impl Refusal {
     /// The `code` in the body.
     pub(super) fn name(&self) -> &'static str {
         match self.status {
+            _ if let Some(code) = self.code => code.name(),
             401 => ErrorCode::Unauthenticated.name(),
             403 => ErrorCode::Denied.name(),
             408 => ErrorCode::DeadlineExceeded.name(),

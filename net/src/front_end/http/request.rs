@@ -19,7 +19,7 @@ use crate::front_end::queue::KeyUse;
 use crate::front_end::text::{decode_opaque, parse_quorum};
 use crate::limits::{Limits, MAX_LIST_PAGE_ENTRIES};
 use crate::text::{decode_percent, parse_duration, parse_seconds};
-use crate::{Durability, Mutation, Op, Quorum, QuorumMode, RequestFlags, RequestHeader};
+use crate::{Durability, ErrorCode, Mutation, Op, Quorum, QuorumMode, RequestFlags, RequestHeader};
 
 const DEFAULT_LIST_LIMIT: u32 = 1000;
 const RAW_CONTENT_TYPE: &str = "application/octet-stream";
@@ -230,7 +230,10 @@ fn decode_list(query: &str, limits: &Limits) -> Result<Action<'static>, Refusal>
                 let valid = decoded
                     .filter(|cursor| cursor.len() <= ListBody::max_cursor_bytes(limits) as usize);
                 cursor = valid.ok_or_else(|| {
-                    Refusal::new(400, "invalid cursor: use the one from the last response")
+                    Refusal::with_code(
+                        ErrorCode::BadCursor,
+                        "invalid cursor: use the one from the last response",
+                    )
                 })?;
             }
             "limit" => {
@@ -368,8 +371,8 @@ fn decode_context(head: &Head<'_>, in_body: Option<&str>) -> Result<Vec<u8>, Ref
         }
         (header, body) => header.or(body).unwrap_or_default(),
     };
-    let damaged = || Refusal::new(400, "invalid context: use one from an earlier response");
-    decode_opaque(text).ok_or_else(damaged)
+    let damaged = "invalid context: use one from an earlier response";
+    decode_opaque(text).ok_or_else(|| Refusal::with_code(ErrorCode::BadContext, damaged))
 }
 
 /// Generated programs cannot have a parameter with the short name.

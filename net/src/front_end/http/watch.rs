@@ -19,7 +19,7 @@ use super::response::{
 };
 use crate::codec::{ChangeFormat, ChangedKey, ErrorReply, Request, WatchBody, WatchPage};
 use crate::front_end::text::{decode_opaque, write_opaque};
-use crate::{Limits, Op, ReplyFrame, RequestHeader, Status};
+use crate::{ErrorCode, Limits, Op, ReplyFrame, RequestHeader, Status};
 
 /// Without `X-Accel-Buffering`, nginx holds events back until its buffer is full.
 const STREAM_HEAD: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\
@@ -81,7 +81,8 @@ fn decode_position(text: &str, limits: &Limits) -> Result<Vec<u8>, Refusal> {
     // A frame has room for a value besides the prefix.
     let max_bytes = MAX_POSITION_BYTES.min(limits.max_value as usize);
     let position = decode_opaque(text).filter(|bytes| (1..=max_bytes).contains(&bytes.len()));
-    position.ok_or(Refusal::new(400, "invalid position: use now, oldest or the id of an event"))
+    let text = "invalid position: use now, oldest or the id of an event";
+    position.ok_or(Refusal::with_code(ErrorCode::BadCursor, text))
 }
 
 #[derive(Debug)]

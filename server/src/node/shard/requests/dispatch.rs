@@ -124,7 +124,7 @@ impl<E: NodeEnv> Requests<E> {
                 }
             }
             Request::MultiGet(keys) => {
-                Ok(self.multi_gets.execute_multi_get(request, Rc::clone(keyspace), keys, reply))
+                self.multi_gets.execute_multi_get(request, Rc::clone(keyspace), keys, reply)
             }
             Request::List(list) => self.lists.execute_list(request, keyspace, list, reply),
             Request::Watch(watch) => self.watches.execute_watch(request, keyspace, watch, reply),

@@ -93,7 +93,7 @@ impl<E: NodeEnv> MultiGets<E> {
         keyspace: Rc<OpenKeyspace<E>>,
         keys: &KeyList<'_>,
         reply: &PendingReply,
-    ) -> ReplyState {
+    ) -> Result<ReplyState, RequestError> {
         count(&self.context.counters().multi_gets);
         let header = request.header;
         let arrived = reply.to.arrived;
@@ -115,11 +115,17 @@ impl<E: NodeEnv> MultiGets<E> {
             acks: None,
             read_at: request.now,
         };
+        // The result of a key has no room for the text of this error.
+        let quorum = multi_get.request.quorum;
+        let replicas = self.context.count_replicas(multi_get.keyspace.replication());
+        if replicas > 0 && quorum.count_required(replicas).is_none() && !multi_get.is_linearizable {
+            return Err((&quorum.to_out_of_range_error(replicas)).into());
+        }
         let multi_gets = Rc::clone(self);
         self.context
             .env()
             .spawn(TaskClass::Foreground, async move { multi_gets.run_multi_get(multi_get).await });
-        ReplyState::Pending
+        Ok(ReplyState::Pending)
     }
 
     async fn run_multi_get(self: &Rc<Self>, mut multi_get: MultiGet<E>) {

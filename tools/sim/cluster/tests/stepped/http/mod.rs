@@ -317,3 +317,20 @@ fn many_keys_are_read_in_their_order_and_after_earlier_writes() {
         assert_eq!(send_request(&conn, format!("GET /values?{query} HTTP/1.1\r\n\r\n")).0, status);
     }
 }
+
+#[test]
+fn one_fault_has_one_code_and_text_whichever_layer_notices_it() {
+    let node = TestNode::new(1);
+    let conn = node.connect_as(0, HTTP);
+    for (line, header, expected) in [
+        ("DELETE /kv/k", "Context: zz", "bad_context"),
+        ("DELETE /kv/k", "Context: YWJj", "bad_context"),
+        ("GET /kv?cursor=zz", "R: 1", "bad_cursor"),
+        ("GET /kv?cursor=YWJj", "R: 1", "bad_cursor"),
+        ("GET /kv/k", "R: 3", "keys have N = 1"),
+        ("GET /values?key=k", "R: 3", "keys have N = 1"),
+    ] {
+        let (status, body) = send_request(&conn, format!("{line} HTTP/1.1\r\n{header}\r\n\r\n"));
+        assert!(status == 400 && body.contains(expected), "{line}, {header}: {status} {body}");
+    }
+}
