@@ -116,12 +116,12 @@ impl Options {
             }
             ("last_write_wins", _) => request.last_write_wins(value.is_truthy()?),
             ("monotonic", _) => request.monotonic(value.is_truthy()?),
-            ("ttl", _) => match to_duration(name, value)? {
-                Duration::ZERO => return Err(invalid("more than 0 seconds, or None")),
-                ttl => request.ttl(ttl),
-            },
+            ("ttl", _) => {
+                let ttl = to_duration(value).filter(|ttl| !ttl.is_zero());
+                request.ttl(ttl.ok_or_else(|| invalid("more than 0 seconds, or math.inf"))?)
+            }
             ("timeout", _) => request.timeout(to_timeout(name, value)?),
-            ("max_retries", _) => request.max_retries(value.extract()?),
+            ("max_retries", _) => request.max_retries(to_count(name, value)?),
             ("explain", _) if !value.is_truthy()? => request,
             ("explain", _) => {
                 let slot = Arc::clone(self.explained.0.insert(Arc::default()));
@@ -159,15 +159,19 @@ fn to_quorum(name: &str, value: &Bound<'_, PyAny>, text: Option<&str>) -> PyResu
 }
 
 /// Seconds or a `timedelta`.
-fn to_duration(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> {
-    let duration = match value.extract::<f64>() {
+fn to_duration(value: &Bound<'_, PyAny>) -> Option<Duration> {
+    match value.extract::<f64>() {
         Ok(f64::INFINITY) => Some(Duration::MAX),
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
         Err(_) => value.extract().ok(),
-    };
-    duration.ok_or_else(|| refuse_value(name, value, "seconds or a timedelta, not below 0"))
+    }
 }
 
 pub fn to_timeout(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> {
-    Ok(to_duration(name, value)?.min(MAX_TIMEOUT))
+    let timeout = to_duration(value).map(|it| it.min(MAX_TIMEOUT));
+    timeout.ok_or_else(|| refuse_value(name, value, "seconds or a timedelta, not below 0"))
+}
+
+pub fn to_count(name: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
+    value.extract().map_err(|_| refuse_value(name, value, "a whole number, not below 0"))
 }

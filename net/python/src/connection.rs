@@ -1,18 +1,19 @@
 //! The settings of a client, and its first connection, which the first request opens.
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use coronet_net::ErrorCode;
-use coronet_net::client::{Addresses, Client, ClientBuilder, ClientError};
+use coronet_net::client::{Addresses, Client, ClientBuilder, ClientCounters, ClientError};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use tokio::sync::Mutex;
 
 use crate::OfProcess;
-use crate::arguments::{Data, refuse_name, to_timeout};
+use crate::arguments::{Data, refuse_name, to_count, to_timeout};
 use crate::errors::FORKED;
 use crate::tls::{CONTEXT_ADVICE, TlsFiles, convert_context};
 
@@ -24,6 +25,8 @@ pub struct Connection {
     client: OnceLock<OfProcess<Client>>,
     /// Held while connecting. The requests that have waited meanwhile share a failure.
     last_failure: Mutex<Option<(Instant, ClientError)>>,
+    /// The requests that have failed before there was a client to count them.
+    unconnected: AtomicU64,
 }
 
 impl Connection {
@@ -41,8 +44,8 @@ impl Connection {
                 "attempt_timeout" => builder = builder.attempt_timeout(to_timeout(name, &value)?),
                 "stall_timeout" => builder = builder.stall_timeout(to_timeout(name, &value)?),
                 "topology_max_age" => builder = builder.topology_max_age(to_timeout(name, &value)?),
-                "max_retries" => builder = builder.max_retries(value.extract()?),
-                "max_in_flight" => builder = builder.max_in_flight(value.extract()?),
+                "max_retries" => builder = builder.max_retries(to_count(name, &value)?),
+                "max_in_flight" => builder = builder.max_in_flight(to_count(name, &value)?),
                 "pinned" | "tls" if !value.is_truthy()? => {}
                 "pinned" => builder = builder.pinned(),
                 "tls" if let Ok(files) = value.cast::<TlsFiles>() => {
@@ -59,16 +62,30 @@ impl Connection {
             None if password.is_empty() => builder,
             None => return Err(PyValueError::new_err("a password needs a user: set user")),
         };
-        let (client, last_failure) = Default::default();
-        Ok(Connection { addresses, builder, has_ssl_context, client, last_failure })
+        let (client, last_failure, unconnected) = Default::default();
+        Ok(Connection { addresses, builder, has_ssl_context, client, last_failure, unconnected })
     }
 
     /// `None` before the first request.
-    pub fn client(&self) -> Option<&Client> {
+    fn client(&self) -> Option<&Client> {
         self.client.get()?.get()
     }
 
-    pub async fn connect(&self) -> Result<&Client, ClientError> {
+    pub fn counters(&self) -> ClientCounters {
+        let mut counters = self.client().map_or_else(ClientCounters::default, Client::counters);
+        let unconnected = self.unconnected.load(Ordering::Relaxed);
+        counters.requests += unconnected;
+        counters.failures += unconnected;
+        counters
+    }
+
+    async fn connect(&self) -> Result<&Client, ClientError> {
+        self.try_connect().await.inspect_err(|_| {
+            self.unconnected.fetch_add(1, Ordering::Relaxed);
+        })
+    }
+
+    async fn try_connect(&self) -> Result<&Client, ClientError> {
         let began = Instant::now();
         let mut last_failure = self.last_failure.lock().await;
         if let Some((_, error)) = last_failure.as_ref().filter(|(at, _)| *at > began) {
@@ -77,6 +94,7 @@ impl Connection {
         if self.client.get().is_none() {
             let connected = self.builder.clone().connect(&self.addresses).await;
             let client = connected.map_err(|error| self.explain_failure(error));
+            let client = client.inspect_err(|error| tracing::warn!("{error}"));
             *last_failure = client.as_ref().err().map(|error| (Instant::now(), error.clone()));
             let _ = self.client.set(OfProcess::new(client?));
         }

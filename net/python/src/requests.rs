@@ -1,12 +1,10 @@
 //! Builds the calls of one keyspace. `coronet.Client` documents them.
 
-use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_net::client::{
-    self, Client, ClientCounters, ClientError, Condition, FeedStart, ListOptions, Position,
-    RequestOptions,
+    self, Client, ClientError, Condition, FeedStart, ListOptions, Position, RequestOptions,
 };
 use coronet_net::codec::AdminRequest;
 use coronet_net::text::format_millis_setting;
@@ -15,7 +13,7 @@ use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyDict, PyList};
 
-use crate::arguments::{Data, Explained, Options};
+use crate::arguments::{Data, Explained, Options, refuse_value};
 use crate::call::Call;
 use crate::call::Effect::{self, Read, Write};
 use crate::connection::{Connection, Keyspace};
@@ -63,14 +61,18 @@ impl Requests {
         Requests(Arc::new(Keyspace::new(Arc::clone(&self.0.connection), name)))
     }
 
-    fn salted(&self, key: Data, salts: NonZeroU8, options: Options) -> SaltedRequests {
-        SaltedRequests::new(Arc::clone(&self.0), key.into(), salts, options.request)
+    fn salted(
+        &self,
+        key: Data,
+        salts: &Bound<'_, PyAny>,
+        options: Options,
+    ) -> PyResult<SaltedRequests> {
+        let salts = salts.extract().map_err(|_| refuse_value("salts", salts, "1 to 255"))?;
+        Ok(SaltedRequests::new(Arc::clone(&self.0), key.into(), salts, options.request))
     }
 
     fn counters<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        let counters =
-            self.0.connection.client().map_or_else(ClientCounters::default, Client::counters);
-        counters.to_pairs().into_py_dict(py)
+        self.0.connection.counters().to_pairs().into_py_dict(py)
     }
 
     fn connect(&self) -> Call {

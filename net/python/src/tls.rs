@@ -10,6 +10,8 @@ use pyo3::types::PyTuple;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 
+use crate::arguments::refuse_value;
+
 /// Follows a failed login or handshake: whether a context has a certificate cannot be asked.
 pub const CONTEXT_ADVICE: &str = "only the loaded authorities of an SSLContext are used: for a \
                                   client certificate, pass tls=coronet.TlsFiles(ca, cert, key)";
@@ -42,7 +44,11 @@ impl TlsFiles {
 
 /// Trusts the authorities of an `SSLContext`, and refuses one that would check more or less.
 pub fn convert_context(context: &Bound<'_, PyAny>) -> PyResult<Arc<ClientConfig>> {
-    let revocation = context.py().import("ssl")?.getattr("VERIFY_CRL_CHECK_CHAIN")?;
+    let ssl = context.py().import("ssl")?;
+    if !context.is_instance(&ssl.getattr("SSLContext")?)? {
+        return Err(refuse_value("tls", context, "coronet.TlsFiles or an ssl.SSLContext"));
+    }
+    let revocation = ssl.getattr("VERIFY_CRL_CHECK_CHAIN")?;
     if !context.getattr("check_hostname")?.is_truthy()?
         || context.getattr("verify_flags")?.bitand(revocation)?.is_truthy()?
     {

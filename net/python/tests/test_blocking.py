@@ -95,6 +95,13 @@ class BlockingTest(ScriptedTest):
 
 
 class AsyncTest(ScriptedTest):
+    async def test_dropped_client_closes_its_connection(self) -> None:
+        node = await self.start_node()
+        await AsyncClient(node.address, **LONG_TIMEOUTS).get("k")
+        async with asyncio.timeout(WAIT_TIMEOUT):
+            while not node.conns[0].transport.is_closing():
+                await asyncio.sleep(0.001)
+
     async def test_canceled_write_is_not_retried(self) -> None:
         client = await self.connect(await self.start_node(follow_script(Received.ignore)))
         write = asyncio.create_task(client.put("k", "v"))

@@ -108,6 +108,7 @@ class RequestTest(ScriptedTest):
             "token": b"short",
             "ttl": 0,
             "min_racks": 16,
+            "max_retries": -1,
         }
         for name, value in invalid.items():
             await self.expect_error(ValueError, client.put("k", "v", **{name: value}))
@@ -173,6 +174,7 @@ class ConnectionTest(ScriptedTest):
         self.addAsyncCleanup(client.close)
         await asyncio.gather(*(self.expect_error(ConnectError, client.get("k")) for _ in range(5)))
         await client.get("k")
+        self.assertEqual([client.counters()[name] for name in ("requests", "failures")], [6, 5])
 
     async def test_port_of_another_protocol_is_recognized(self) -> None:
         node = await self.start_node()
