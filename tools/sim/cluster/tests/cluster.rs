@@ -70,12 +70,16 @@ fn clusters_pass_all_checkers_and_coverage_marks() {
     }
     let acknowledged: u64 = results.iter().map(|(count, _)| count).sum();
     assert!(acknowledged > 500, "{acknowledged} writes were acknowledged, expected over 500");
-    // The first seed in which a write meets the ingestion of its key.
-    let rare = check_seed(218).marks;
-    let mut marks: BTreeSet<_> = results.iter().flat_map(|(_, marks)| marks.keys()).collect();
-    marks.extend(rare.keys());
     let expected = Mark::ALL.iter().filter(|mark| AVAILABLE && !RARE_MARKS.contains(mark));
-    let unreached: Vec<_> = expected.filter(|mark| !marks.contains(mark)).collect();
+    let mut unreached = Vec::from_iter(expected);
+    unreached.retain(|mark| results.iter().all(|(_, marks)| !marks.contains_key(mark)));
+    // A write meets the ingestion of its key in one seed of some hundred, and any change of timing moves it.
+    for first in (200..1200).step_by(20) {
+        if !unreached.is_empty() {
+            let further = map_seeds(first..first + 20, |seed| check_seed(seed).marks);
+            unreached.retain(|mark| further.iter().all(|marks| !marks.contains_key(mark)));
+        }
+    }
     assert!(unreached.is_empty(), "marks that no seed reached: {unreached:?}");
 }
 
