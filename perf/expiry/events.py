@@ -4,7 +4,7 @@
     perf/expiry/events.py [DIR]
 
 `coronet bench` sends events to one node. The kernel counts all its writes, the node those of the WAL, and the files
-give the space. DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes 2 minutes.
+give the space. DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes 4 minutes.
 """
 
 import json
@@ -27,9 +27,11 @@ EVENT_BYTES = 24 + 1024
 MEMTABLE = LIFETIME * RATE * EVENT_BYTES // 72
 MAX_WRITES, MAX_SPACE = 3, 1.3
 FIFO = f"fifo(ttl={LIFETIME}s)"
+# One flush each, so that no window is compacted.
+SHORT_WINDOWS = f"fifo(ttl={LIFETIME}s,window={LIFETIME * 1000 // 60}ms)"
 BOUNDED = f"bounded(level1={12 * MEMTABLE},table={MEMTABLE})"
 # Settings, and the compressible percentage of a value.
-ROWS = [(FIFO, 50), (FIFO, 0), (f"{FIFO} --blob-threshold 512", 0), (BOUNDED, 50)]
+ROWS = [(FIFO, 50), (FIFO, 0), (f"{FIFO} --blob-threshold 512", 0), (SHORT_WINDOWS, 0), (BOUNDED, 50)]
 
 
 def sum_table_bytes(data: str) -> int:
@@ -74,7 +76,7 @@ def main(build: pathlib.Path) -> bool:
     for policy, compressible in ROWS:
         writes, wal, space = measure_events(build, policy, compressible)
         verdicts.append(policy != FIFO or (writes <= MAX_WRITES and space <= MAX_SPACE))
-        name = re.sub(r"\(.*\)", "", policy)
+        name = policy.replace(BOUNDED, "bounded")
         print(f"| `{name}` | {compressible} | {writes:.2f} | {wal:.2f} | {space:.2f} |")
     return all(verdicts)
 
