@@ -14,6 +14,7 @@ use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::{
     Action, Batch, BatchStep, Condition, ConditionalWrite, RecordValue, ScriptAccess, ScriptCall,
+    ScriptForm,
 };
 use coronet_ring::data_types::Mutation;
 use coronet_ring::gossip::runs::Runs;
@@ -376,6 +377,7 @@ fn numbered_messages_have_fixed_bytes() {
         has_cluster_clients: false,
     };
     pin_call("advertise", CallKind::Advertise, Call::Advertise(Box::new(advertisement)));
+    pin_call("load_scripts", CallKind::LoadScripts, Call::LoadScripts(Box::new(*b"\x01\0\0\0a")));
     let mut operation = list_operations().into_iter().find(|it| it.0 == "write").unwrap().1;
     let mut write = operation.write.clone().unwrap();
     pin_reply("waiting", CallKind::Forward, Reply::Waiting);
@@ -408,9 +410,23 @@ fn numbered_messages_have_fixed_bytes() {
 }
 
 #[test]
+fn transaction_with_scripts_has_fixed_bytes() {
+    let build = |form, source, arguments| {
+        let access = ScriptAccess::Write;
+        ScriptCall { access, form, is_resp3: false, key: Some(b"k"), source, arguments }.encode()
+    };
+    let command = build(ScriptForm::Command, b"", vec![b"SPOP", b"k"]);
+    let reply = build(ScriptForm::Reply, b"+OK\r\n", Vec::new());
+    let bytes = build(ScriptForm::Transaction, b"", vec![&command, &reply]);
+    let pinned = pin_bytes("script.transaction", &bytes);
+    assert!(!ScriptCall::decode(&pinned).unwrap().has_lua());
+}
+
+#[test]
 fn script_has_fixed_bytes() {
     let call = ScriptCall {
         access: ScriptAccess::Write,
+        form: ScriptForm::Lua,
         is_resp3: true,
         key: Some(b"k"),
         source: b"s",

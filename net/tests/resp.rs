@@ -350,7 +350,7 @@ fn keys_has_a_limit_and_flushdb_has_none() {
 fn unsupported_commands_are_refused_with_the_reason() {
     let mut node = Node::new();
     for (command, reason) in [
-        ("APPEND a b", "CORONET.PUT"),
+        ("SETRANGE a 0 b", "CORONET.PUT"),
         ("SET a 1 NX", "not supported"),
         ("SET a 1 NX XX", "syntax"),
         ("SET a 1 IFEQ", "syntax"),
@@ -399,7 +399,7 @@ fn first_word_of_a_failure_is_not_err_and_tells_a_doubt() {
             .replace('%', &"*".repeat(2000))
     });
     let lacking =
-        ["SPOP k", "WATCH a b", "CLIENT LIST", "CONFIG SET a b", "SCRIPT DEBUG NO", &many_keys];
+        ["HEXPIRE k", "WATCH a b", "CLIENT LIST", "CONFIG SET a b", "SCRIPT DEBUG NO", &many_keys];
     for command in long.iter().map(String::as_str).chain(lacking) {
         let reply = Node::new().run_command(command);
         assert!(reply.starts_with("-UNSUPPORTED "), "{command:.20}: {reply}");

@@ -117,6 +117,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} fails to flush or compact; check its log and disk"
+      - alert: CoronetCommandsRefused
+        # Libraries try forms of CLIENT, COMMAND and CONFIG when they connect, and do without them.
+        expr: rate(coronet_redis_refusals_total{command!~"CLIENT|COMMAND|CONFIG"}[5m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses the Redis command {{ $labels.command }}; its log says why"
       - alert: CoronetCertificateExpires
         expr: coronet_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m

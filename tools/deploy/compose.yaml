@@ -19,11 +19,15 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: [no-new-privileges, seccomp=seccomp.json]
   mem_limit: 1g
+  healthcheck:
+    test: [CMD, coronet, --ca, /secrets/ca.crt, --cert, /secrets/node.crt, ping]
+    interval: 5s
 
 x-settings: &settings
   CORONET_DATA_DIR: /var/lib/coronet
   CORONET_CORES_DATA: "1"
   CORONET_LISTEN_CLIENTS: 0.0.0.0:4720
+  CORONET_LISTEN_PEERS: 0.0.0.0:4721
   CORONET_CLUSTER_INITIAL_NODES: 10.47.20.201:4721,10.47.20.202:4721,10.47.20.203:4721
   CORONET_TLS_CA: /secrets/ca.crt
   CORONET_TLS_CERT: /secrets/node.crt
@@ -54,19 +58,22 @@ services:
 
   node1:
     <<: *node
-    environment: {<<: *settings, CORONET_LISTEN_PEERS: "10.47.20.201:4721", CORONET_CLUSTER_RACK: a}
+    environment: {<<: *settings, CORONET_CLUSTER_RACK: a}
+    ports: ["127.0.0.1:4720:4720", "127.0.0.1:4722:4722"]
     networks: {default: {ipv4_address: 10.47.20.201}}
     volumes: [data1:/var/lib/coronet, secrets:/secrets:ro]
 
   node2:
     <<: *node
-    environment: {<<: *settings, CORONET_LISTEN_PEERS: "10.47.20.202:4721", CORONET_CLUSTER_RACK: b}
+    environment: {<<: *settings, CORONET_CLUSTER_RACK: b}
+    ports: ["127.0.0.1:4730:4720", "127.0.0.1:4732:4722"]
     networks: {default: {ipv4_address: 10.47.20.202}}
     volumes: [data2:/var/lib/coronet, secrets:/secrets:ro]
 
   node3:
     <<: *node
-    environment: {<<: *settings, CORONET_LISTEN_PEERS: "10.47.20.203:4721", CORONET_CLUSTER_RACK: c}
+    environment: {<<: *settings, CORONET_CLUSTER_RACK: c}
+    ports: ["127.0.0.1:4740:4720", "127.0.0.1:4742:4722"]
     networks: {default: {ipv4_address: 10.47.20.203}}
     volumes: [data3:/var/lib/coronet, secrets:/secrets:ro]
 

@@ -4,7 +4,7 @@
 # 10.0.0.1 and 10.0.0.2 are the cluster, and 10.0.0.3 is standalone.
 stage_messages() {
     local situation
-    for situation in keyspace_without_majority checkpoint_elsewhere common_keys other_secret \
+    for situation in missing_settings keyspace_without_majority checkpoint_elsewhere common_keys other_secret \
         other_rack pending_change wrong_node_lost too_many_connections files_of_root full_backup_disk; do
         echo "### $situation"
         "stage_$situation"
@@ -15,6 +15,13 @@ stage_messages() {
 restart_with() { # HOST SED_SCRIPT
     # shellcheck disable=SC2029  # the caller gives the expression
     ssh "$1" "sed -i '$2' /etc/coronet/coronet.toml && systemctl reset-failed && systemctl restart coronet"
+}
+
+stage_missing_settings() {
+    ssh 10.0.0.2 'sed -i s/^cluster.initial_nodes/#\&/ /etc/coronet/coronet.toml && ! systemctl restart coronet'
+    await_text 'neither --join' read_journal 10.0.0.2
+    restart_with 10.0.0.2 's/^#//'
+    wait_for 10.0.0.2
 }
 
 stage_keyspace_without_majority() {
@@ -39,7 +46,7 @@ stage_checkpoint_elsewhere() {
 stage_common_keys() {
     local west=(coronet --addr 10.0.0.3:4720) home=(coronet --addr 10.0.0.1:4720)
     replace_disk 10.0.0.3
-    install_node 10.0.0.3 c "cluster.initial_nodes = ['10.0.0.3:4721']"
+    restart_with 10.0.0.3 '1i cluster.initial_nodes = ["10.0.0.3:4721"]'
     wait_for 10.0.0.3
     "${west[@]}" put shop/greeting hello
     expect_exit 2 'both clusters have the key' "${home[@]}" region add west 10.0.0.3:4720 --yes

@@ -127,19 +127,6 @@ replace_disk() {
     ssh "$1" 'systemctl stop coronet && rm -r /var/lib/coronet/* && chown root: /var/lib/coronet'
 }
 
-set_disk_aside() {
-    ssh "$1" 'systemctl stop coronet && rm -f /var/lib/coronet/filler && cp -a /var/lib/coronet /root/old'
-}
-
-restart_on_old_disk() {
-    replace_disk "$1"
-    ssh "$1" 'mv /root/old/* /var/lib/coronet && systemctl start --no-block coronet'
-    await_text 'this node was replaced' read_journal "$1"
-    # coronet would turn to another node.
-    expect_exit 22 'refuses this node' curl --silent --fail-with-body --cacert certs/ca.crt \
-        --user "shop:$(cat shop.password)" "https://$1:4722/kv/shop/greeting"
-}
-
 cut_power() {
     ip link set "to-$1" down
     kill -KILL "${init_pids[$1]}"
@@ -155,17 +142,10 @@ drop_saved_keyspace() {
     coronet keyspace drop "$1" --yes
 }
 
-restart_without_join() {
-    ssh "$1" 'sed -i /^cluster.join/d /etc/coronet/coronet.toml && ! systemctl restart coronet'
-    until ssh "$1" 'journalctl --unit=coronet' | grep 'neither --join'; do sleep 1; done
-}
-
 restart_without_volume() {
     ssh "$1" 'systemctl stop coronet && mount --bind /var/lib/coronet /mnt && umount /var/lib/coronet &&
         systemctl start --no-block coronet'
-    until ssh "$1" 'journalctl --unit=coronet' | grep -E 'older cluster|lost its data'; do sleep 1; done
-    local code=0
-    coronet --addr "$1:4720" get shop/greeting || code=$?
-    ((code == 5))
+    await_text 'another node runs at' coronet status
+    check_data
     ssh "$1" 'echo "/mnt /var/lib/coronet none bind" >>/etc/fstab'
 }

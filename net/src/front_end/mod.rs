@@ -16,6 +16,7 @@ mod queue;
 mod resp;
 mod text;
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use coronet_ring::{CoreId, KeyspaceId, Token};
@@ -27,7 +28,7 @@ use http::HttpConnection;
 pub use resp::errors::describe_error;
 use resp::{NodeState, RespConnection};
 pub use resp::{find_database, is_database, script, view};
-use view::{CommandCounts, FindView};
+use view::{CommandCounts, FindView, Refusals};
 
 /// Most requests that are translated before the first is executed.
 const MAX_GROUP_REQUESTS: usize = 16;
@@ -50,6 +51,12 @@ impl FrontEndProtocol {
             // Client libraries recognize the words of Redis.
             FrontEndProtocol::Resp => b"-ERR max number of clients reached\r\n".to_vec(),
         }
+    }
+
+    /// Whether a stream begins like a Redis command. As the length of a first frame of the binary
+    /// protocol, these bytes exceed its limit.
+    pub fn is_redis_command(input: &[u8]) -> bool {
+        matches!(input, [b'*', b'1'..=b'9', b'0'..=b'9' | b'\r', ..])
     }
 
     /// The name of the protocol's port in operator messages.
@@ -193,6 +200,13 @@ impl FrontEnd {
         }
     }
 
+    /// The connection is one of a Redis cluster client, which can be redirected.
+    pub fn serve_cluster_client(&mut self) {
+        if let Connection::Resp(resp) = &mut self.connection {
+            resp.is_cluster_client = true;
+        }
+    }
+
     pub fn limit_transactions(&mut self, transactions: Transactions) {
         if let Connection::Resp(resp) = &mut self.connection {
             resp.transactions = transactions;
@@ -224,7 +238,7 @@ impl FrontEnd {
         self.read_node_requests(input, context, find_order, &|_| None, script::NodeScripts::OFF)
     }
 
-    /// Like [`Self::read_ordered_requests`]. Calls `find_view` only for INFO and CLUSTER.
+    /// Like [`Self::read_ordered_requests`]. Calls `find_view` only for INFO, CLUSTER and cluster clients.
     pub fn read_node_requests(
         &mut self,
         input: &[u8],
@@ -421,11 +435,11 @@ impl FrontEnd {
         resp.has_running_command()
     }
 
-    /// The Redis commands since the last call.
+    /// The Redis commands since the last call, and the refused ones by their name.
     #[inline]
-    pub fn take_counts(&mut self) -> Option<CommandCounts> {
+    pub fn take_counts(&mut self) -> Option<(CommandCounts, BTreeMap<&'static str, Refusals>)> {
         let Connection::Resp(resp) = &mut self.connection else { return None };
-        Some(std::mem::take(&mut resp.counts))
+        Some((std::mem::take(&mut resp.counts), resp.take_refusals()))
     }
 
     /// Refuses the first request that was not read yet, and closes the connection.

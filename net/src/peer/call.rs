@@ -142,6 +142,11 @@ pub(super) fn write_call(call: &Call, into: &mut Vec<u8>) -> u8 {
         Call::Advertise(it) => numbered::write_call(numbered::CALL_ADVERTISE, 0, into, |into| {
             numbered::write_advertisement(it, into)
         }),
+        Call::LoadScripts(texts) => {
+            numbered::write_call(numbered::CALL_LOAD_SCRIPTS, texts.len(), into, |into| {
+                coronet_ring::bytes::write_string(texts, into)
+            })
+        }
         Call::Delegate(put) => numbered::write_call(numbered::CALL_DELEGATE, 0, into, |into| {
             numbered::write_delegation(put, into)
         }),

@@ -25,6 +25,7 @@ pub(super) const CALL_FORWARD: u16 = 2;
 pub(super) const CALL_DESCRIBE_KEYSPACE: u16 = 4;
 pub(super) const CALL_ADVERTISE: u16 = 5;
 pub(super) const CALL_DELEGATE: u16 = 6;
+pub(super) const CALL_LOAD_SCRIPTS: u16 = 7;
 
 pub(super) const REPLY_COUNTERS: u16 = 1;
 pub(super) const REPLY_WAITING: u16 = 3;
@@ -62,6 +63,7 @@ pub(super) fn read_call(number: u16, reader: &mut Reader<'_>) -> Option<Call> {
         }
         CALL_DESCRIBE_KEYSPACE => Call::DescribeKeyspace,
         CALL_ADVERTISE => Call::Advertise(Box::new(read_advertisement(reader)?)),
+        CALL_LOAD_SCRIPTS => Call::LoadScripts(read_string(reader)?.into()),
         CALL_DELEGATE => Call::Delegate(Box::new(read_delegation(reader)?)),
         _ => return None,
     })

@@ -68,6 +68,8 @@ pub use proposer::{QUEUE_TIMEOUT, Succession, find_leader};
 pub use record::RecordValue;
 pub use request::{Action, Condition, ConditionalWrite};
 pub use round::World;
-pub use script::{Interpreter, ScriptAccess, ScriptCall, ScriptInput, ScriptResult, ScriptRunner};
+pub use script::{
+    Interpreter, ScriptAccess, ScriptCall, ScriptForm, ScriptInput, ScriptResult, ScriptRunner,
+};
 pub use sequence::Decisions;
 pub use task::Fate;

@@ -20,10 +20,23 @@ pub enum ScriptAccess {
     Write,
 }
 
-/// Encoded as access u8, RESP3 u8, then key, text and arguments up to the end, each as u32 and bytes.
+/// What a [`ScriptCall`] runs. All but the first need [`ClusterVersion::STEPS`](crate::topology::ClusterVersion::STEPS).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScriptForm {
+    Lua,
+    /// The arguments are the words of one command.
+    Command,
+    /// The source is an encoded reply, which is known already.
+    Reply,
+    /// The arguments are encoded calls of the other forms. They take effect together.
+    Transaction,
+}
+
+/// Encoded as access u8, a u8 of twice the form plus 1 for RESP3, then key, text and arguments up to the end, each as u32 and bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScriptCall<'a> {
     pub access: ScriptAccess,
+    pub form: ScriptForm,
     pub is_resp3: bool,
     /// Without one, the key of the operation only chooses where the script runs.
     pub key: Option<&'a [u8]>,
@@ -33,7 +46,7 @@ pub struct ScriptCall<'a> {
 
 impl<'a> ScriptCall<'a> {
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![self.access as u8, self.is_resp3.into()];
+        let mut bytes = vec![self.access as u8, 2 * self.form as u8 + u8::from(self.is_resp3)];
         let first = [self.key.unwrap_or_default(), self.source];
         first.iter().chain(&self.arguments).for_each(|string| write_string(string, &mut bytes));
         bytes
@@ -41,11 +54,13 @@ impl<'a> ScriptCall<'a> {
 
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         use ScriptAccess::{Read, ReadByRights, Write};
+        use ScriptForm::{Command, Lua, Reply, Transaction};
         let reader = &mut Reader::new(bytes);
-        let [access, is_resp3] = reader.array()?;
+        let [access, form] = reader.array()?;
         let mut call = ScriptCall {
             access: *[ScriptAccess::None, Read, ReadByRights, Write].get(usize::from(access))?,
-            is_resp3: is_resp3 != 0,
+            form: *[Lua, Command, Reply, Transaction].get(usize::from(form / 2))?,
+            is_resp3: form % 2 == 1,
             key: Some(read_string(reader)?).filter(|key| !key.is_empty()),
             source: read_string(reader)?,
             arguments: Vec::new(),
@@ -54,6 +69,13 @@ impl<'a> ScriptCall<'a> {
             call.arguments.push(read_string(reader)?);
         }
         Some(call)
+    }
+
+    pub fn has_lua(&self) -> bool {
+        let is_lua =
+            |step: &&[u8]| ScriptCall::decode(step).is_some_and(|it| it.form == ScriptForm::Lua);
+        self.form == ScriptForm::Lua
+            || (self.form == ScriptForm::Transaction && self.arguments.iter().any(is_lua))
     }
 }
 

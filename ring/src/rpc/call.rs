@@ -85,6 +85,8 @@ pub enum Call {
     Compact { starts: bool },
     /// Pass this to the control core. Sent to partition 0. Reply: `Stored`.
     Advertise(Box<Advertisement>),
+    /// Likewise, with the texts of scripts, each as u32 and bytes.
+    LoadScripts(Box<[u8]>),
     /// Coordinate this mutation as if a client had sent it. Reply: `Coordinated`.
     Delegate(Box<PutRequest>),
     /// A call of a later release, or a malformed one. It is refused.
@@ -119,6 +121,7 @@ impl Call {
             | Call::DescribeKeyspace
             | Call::Compact { .. }
             | Call::Advertise(_)
+            | Call::LoadScripts(_)
             | Call::Delegate(_)
             | Call::Unknown => false,
         }

@@ -44,6 +44,7 @@ pub enum CallKind {
     DescribeKeyspace,
     Compact,
     Advertise,
+    LoadScripts,
     Delegate,
     Unknown,
 }
@@ -72,6 +73,7 @@ impl Call {
             Call::DescribeKeyspace => CallKind::DescribeKeyspace,
             Call::Compact { .. } => CallKind::Compact,
             Call::Advertise(_) => CallKind::Advertise,
+            Call::LoadScripts(_) => CallKind::LoadScripts,
             Call::Delegate(_) => CallKind::Delegate,
             Call::Unknown => CallKind::Unknown,
             Call::ListLeaves { is_transfer, .. } => CallKind::ListLeaves { is_transfer },
@@ -161,6 +163,7 @@ impl CallKind {
             CallKind::DescribeKeyspace => (Partition, "describe the keyspace"),
             CallKind::Compact => (Partition, "compact the keyspace"),
             CallKind::Advertise => (Partition, "note the address for Redis clients"),
+            CallKind::LoadScripts => (Partition, "load the scripts"),
             CallKind::Delegate => (Key, "coordinate the mutation"),
             CallKind::Unknown => (Partition, "execute an unknown call"),
         }

@@ -21,6 +21,8 @@ impl ClusterVersion {
     pub const NEWEST: ClusterVersion = ClusterVersion(4);
     /// The definition of a keyspace can have the option `fifo_since`.
     pub const FIFO_SINCE: ClusterVersion = ClusterVersion(4);
+    /// A script call can be a command or a transaction, and nodes pass loaded scripts on.
+    pub const STEPS: ClusterVersion = ClusterVersion(4);
 
     /// The change by which an operator asks a node to raise the cluster to this version.
     pub fn encode_request(self) -> [u8; 2] {

@@ -1,7 +1,7 @@
 //! Settings named `cluster.*`.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
 use coronet_net::text::format_count;
@@ -19,17 +19,17 @@ const MAX_REPLICAS: usize = 7;
 pub struct ClusterSettings {
     /// `cluster.name`: nodes with another name are refused.
     pub name: String,
-    /// `cluster.initial_nodes`: peer addresses of all initial nodes including this one, the same on
-    /// each. Empty for a standalone node.
+    /// `cluster.initial_nodes`: peer addresses of the nodes that found the cluster, the same on each.
+    /// An empty node joins the cluster of any of them. Empty for a standalone node.
     pub initial_nodes: Vec<PeerAddress>,
     /// `cluster.join`: client address of any node of the cluster that this node joins when it
     /// starts with an empty data directory. Later starts do not contact it, but are refused without
     /// this setting or `cluster.initial_nodes`.
     pub join: Option<String>,
-    /// `cluster.replace`: with `cluster.join`, the id of a node that has lost its disk. This node
+    /// `cluster.replace`: the id of a node that has lost its disk. This node
     /// takes its place and rebuilds its partitions.
     pub replace: Option<NodeId>,
-    /// `cluster.advertise_address`: the address in `cluster.initial_nodes` at which other nodes
+    /// `cluster.advertise_address`: the address at which other nodes
     /// reach this one, if it differs from `listen.peers` (all interfaces, forwarded ports).
     pub advertise_address: Option<PeerAddress>,
     /// `cluster.advertise_client_address`: the address of this node that clients learn from any
@@ -88,6 +88,26 @@ impl ClusterSettings {
         !self.initial_nodes.is_empty() || self.join.is_some()
     }
 
+    /// Whether this node founds a cluster if it finds none.
+    pub(crate) fn is_founder(&self, config: &Config) -> bool {
+        self.join.is_none()
+            && self.replace.is_none()
+            && self.initial_nodes.contains(&self.advertised_address(config))
+    }
+
+    /// For a node that listens on all interfaces: its entry in the list, or else the address from which
+    /// it reaches the listed nodes.
+    pub(super) fn find_own_address(&self, listening: SocketAddr) -> Option<PeerAddress> {
+        let routes = Vec::from_iter(self.initial_nodes.iter().flat_map(|node| {
+            let targets = node.to_string().to_socket_addrs().into_iter().flatten();
+            targets.filter_map(move |target| Some((node, target, find_source(listening, target)?)))
+        }));
+        match routes.iter().find(|(_, target, source)| target == source) {
+            Some((node, ..)) => Some((*node).clone()),
+            None => routes.first().map(|(.., source)| (*source).into()),
+        }
+    }
+
     /// N of keyspaces that do not set it. While there are fewer than N nodes, keys get one replica
     /// per node.
     pub fn default_replicas(&self) -> u8 {
@@ -109,7 +129,7 @@ impl ClusterSettings {
         Some(format!(
             "cluster.replicas is {configured}, but cluster.initial_nodes has only {}: keys \
              get {} and requests for more are refused until more nodes have joined; start \
-             them with `coronetd --join`, or set cluster.replicas to {n}",
+             them with the same settings, or set cluster.replicas to {n}",
             format_count(n, "node"),
             format_count(n, "replica")
         ))
@@ -167,14 +187,8 @@ impl ClusterSettings {
         if self.is_clustered() && peers.is_unspecified() {
             return Err(ConfigError::NotDialable { peers });
         }
-        if self.join.is_some() && !self.initial_nodes.is_empty() {
-            return Err(ConfigError::JoinWithInitialNodes);
-        }
-        if self.replace.is_some() && self.join.is_none() {
+        if self.replace.is_some() && !self.is_clustered() {
             return Err(ConfigError::ReplaceWithoutJoin);
-        }
-        if self.join.is_none() && self.is_clustered() && !self.initial_nodes.contains(&peers) {
-            return Err(ConfigError::NotInCluster { peers });
         }
         Ok(())
     }
@@ -207,6 +221,13 @@ impl ClusterSettings {
             listening.into()
         }
     }
+}
+
+/// The address of `listening` on the route to `target`. Sends nothing.
+fn find_source(listening: SocketAddr, target: SocketAddr) -> Option<SocketAddr> {
+    let socket = UdpSocket::bind((listening.ip(), 0)).ok()?;
+    socket.connect(target).ok()?;
+    Some(SocketAddr::new(socket.local_addr().ok()?.ip().to_canonical(), listening.port()))
 }
 
 /// Accepts an array of addresses or a comma-separated string.
@@ -282,15 +303,24 @@ mod tests {
     }
 
     #[test]
-    fn address_missing_from_the_node_list_is_refused() {
+    fn only_a_listed_node_founds_a_cluster() {
         let here = SocketAddr::from(([127, 0, 0, 1], 4721));
         let outside = SocketAddr::from(([10, 0, 0, 1], 7000));
         let mut config = Config { peers: here, ..Config::default() };
         config.cluster.initial_nodes = vec![outside.into()];
-        let refused = config.cluster.validate(&config).unwrap_err();
-        assert_eq!(refused, ConfigError::NotInCluster { peers: here.into() });
-        config.cluster.advertise_address = Some(outside.into());
         assert_eq!(config.cluster.validate(&config), Ok(()));
+        assert!(!config.cluster.is_founder(&config));
+        config.cluster.advertise_address = Some(outside.into());
+        assert!(config.cluster.is_founder(&config));
+    }
+
+    #[test]
+    fn node_on_all_interfaces_finds_its_entry_or_its_route() {
+        let initial_nodes = read_nodes(&Value::from("127.0.0.1:1, localhost:2")).unwrap();
+        let settings = ClusterSettings { initial_nodes, ..ClusterSettings::default() };
+        let find =
+            |port| settings.find_own_address(([0, 0, 0, 0], port).into()).unwrap().to_string();
+        assert_eq!([1, 2, 3].map(find), ["127.0.0.1:1", "localhost:2", "127.0.0.1:3"]);
     }
 
     #[test]

@@ -52,21 +52,11 @@ pub enum ConfigError {
          cores.control = \"shared:{data}\", or raise cores.data"
     )]
     TooManySharedControlCores { control: u8, data: u64 },
-    #[error(
-        "cluster.initial_nodes lacks this node's address {peers}; add it to the list on all nodes, \
-         or correct cluster.advertise_address (default: listen.peers)"
-    )]
-    NotInCluster { peers: super::PeerAddress },
-    #[error(
-        "cluster.join and cluster.initial_nodes exclude each other: set the first to join a \
-         running cluster, or the second to bootstrap a new one"
-    )]
-    JoinWithInitialNodes,
-    #[error("cluster.replace needs cluster.join: give the client address of any running node")]
+    #[error("cluster.replace needs a running cluster: set cluster.initial_nodes or cluster.join")]
     ReplaceWithoutJoin,
     #[error(
-        "other nodes cannot dial this node's address {peers}; set cluster.advertise_address to its \
-         entry in cluster.initial_nodes"
+        "other nodes cannot dial this node's address {peers}; set cluster.advertise_address, or \
+         list a node in cluster.initial_nodes to which this machine has a route"
     )]
     NotDialable { peers: super::PeerAddress },
 }

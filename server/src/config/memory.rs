@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use crate::machine::cgroups::list_groups;
+
 /// Size of the machine's memory that is assumed if `/proc/meminfo` cannot be read.
 const FALLBACK_MEMORY_BYTES: u64 = 2 << 30;
 
@@ -16,29 +18,12 @@ fn read_available_memory(proc: &Path, cgroups: &Path) -> u64 {
     let read_file = |path: &Path| fs::read_to_string(path).unwrap_or_default();
     let machine =
         parse_mem_total(&read_file(&proc.join("meminfo"))).unwrap_or(FALLBACK_MEMORY_BYTES);
-    let memberships = read_file(&proc.join("self/cgroup"));
-    let limits =
-        memberships.lines().filter_map(parse_membership).flat_map(|(root, group, files)| {
-            let groups = Path::new(group).ancestors();
-            let dirs = groups.map(move |group| cgroups.join(root).join(group));
-            dirs.flat_map(move |dir| files.iter().map(move |file| dir.join(file)))
-        });
+    // Above `memory.high` the kernel throttles the process.
+    let files = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+    let groups = list_groups(proc, cgroups, "memory");
+    let limits = groups.iter().flat_map(|dir| files.map(|file| dir.join(file)));
     // A group without a limit has the text `max` (version 2) or a huge number (version 1).
     limits.filter_map(|file| read_file(&file).trim().parse::<u64>().ok()).fold(machine, u64::min)
-}
-
-/// The hierarchy's directory, the group in it and the files with its memory limits, from a line of
-/// `/proc/self/cgroup`: `0::/GROUP` (version 2) or `N:memory:/GROUP` (version 1).
-fn parse_membership(line: &str) -> Option<(&'static str, &str, &'static [&'static str])> {
-    let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-    if controllers.is_empty() {
-        // Above `memory.high` the kernel throttles the process.
-        Some(("", group, &["memory.max", "memory.high"]))
-    } else if controllers.split(',').any(|controller| controller == "memory") {
-        Some(("memory", group, &["memory.limit_in_bytes"]))
-    } else {
-        None
-    }
 }
 
 /// `MemTotal`, bytes.

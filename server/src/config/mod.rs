@@ -198,6 +198,9 @@ impl Config {
         for (name, value) in flags {
             config.set(name, &toml::Value::String(value), "flag")?;
         }
+        if config.peers.ip().is_unspecified() && config.cluster.advertise_address.is_none() {
+            config.cluster.advertise_address = config.cluster.find_own_address(config.peers);
+        }
         config.validate()?;
         Ok(config)
     }

@@ -26,6 +26,13 @@ impl PeerAddress {
         }
     }
 
+    pub fn port(&self) -> u16 {
+        match self {
+            PeerAddress::Ip(address) => address.port(),
+            PeerAddress::Name { port, .. } => *port,
+        }
+    }
+
     pub fn is_loopback(&self) -> bool {
         match self {
             PeerAddress::Ip(address) => address.ip().is_loopback(),

@@ -1,5 +1,6 @@
 //! The port for Redis clients: `listen.resp` and the settings `resp.*`.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use coronet_net::front_end::Transactions;
@@ -118,31 +119,53 @@ pub(super) const ADVERTISE_ADDRESS: Setting = Setting::new(
         Ok(())
     },
 )
-.example("db1.example:6379")
+.example("db1.example:4720")
 .help(
-    "Where Redis clients reach this node, if not at its clients' host and the port of listen.resp.",
+    "Where Redis cluster clients reach this node, if not where its other clients do. It should lead \
+     to listen.clients.",
 );
 
 /// What the node tells Redis clients until it has figures and knows the other nodes.
-pub(crate) fn build_first_view(config: &Config, node: NodeId, listening: SocketAddr) -> NodeView {
-    let me = Endpoint { node, address: derive_address(config, listening) };
+/// `listening`, `clients`: the bound addresses for Redis and for the binary protocol.
+pub(crate) fn build_first_view(
+    config: &Config,
+    node: NodeId,
+    listening: SocketAddr,
+    clients: SocketAddr,
+) -> NodeView {
+    let address = derive_address(config, listening, clients);
+    let is_unknown =
+        listening.ip().is_unspecified() && !config.cluster.is_clustered() && address.is_loopback();
+    // Clients take an empty host for the one that they have dialed.
+    let host = if is_unknown { String::new() } else { address.host() };
+    let me = Endpoint { node, address: RespAddress { host, port: address.port() } };
     let serving = if config.cluster.is_clustered() { Vec::new() } else { vec![me.clone()] };
     NodeView {
         me,
+        is_standalone: !config.cluster.is_clustered(),
         serving: config.resp.has_discovery.then_some(serving),
+        parting: Vec::new(),
+        targets: BTreeSet::new(),
+        port: config.resp.advertise_address.as_ref().map_or(listening.port(), PeerAddress::port),
         uptime_seconds: 0,
         max_clients: config.max_connections,
         figures: Figures::default(),
     }
 }
 
-fn derive_address(config: &Config, listening: SocketAddr) -> RespAddress {
-    let address = config.resp.advertise_address.clone().unwrap_or_else(|| {
-        config.cluster.advertised_client_address(config, listening).with_port(listening.port())
-    });
-    match address {
-        PeerAddress::Ip(it) => RespAddress { host: it.ip().to_string(), port: it.port() },
-        PeerAddress::Name { host, port } => RespAddress { host, port },
+/// What CLUSTER names. In a cluster that is the port of the binary protocol, if it has the same host:
+/// only there can a node tell cluster clients from others.
+pub(crate) fn derive_address(
+    config: &Config,
+    listening: SocketAddr,
+    clients: SocketAddr,
+) -> PeerAddress {
+    let [own, for_clients] =
+        [listening, clients].map(|it| config.cluster.advertised_client_address(config, it));
+    match &config.resp.advertise_address {
+        Some(address) => address.clone(),
+        None if config.cluster.is_clustered() && own.host() == for_clients.host() => for_clients,
+        None => own.with_port(listening.port()),
     }
 }
 

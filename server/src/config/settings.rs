@@ -69,8 +69,8 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("cluster.initial_nodes",
         |c, v| set_field(&mut c.cluster.initial_nodes, cluster::read_nodes(v)))
         .example("10.0.0.1:4721, 10.0.0.2:4721, 10.0.0.3:4721")
-        .help("Peer addresses of the nodes that bootstrap a cluster, the same on each. It \
-               stays as it is when nodes join or leave."),
+        .help("Peer addresses of the nodes that found a cluster, the same on all nodes. An \
+               empty node joins the cluster if one of them is a member."),
     Setting::new("cluster.join",
         |c, v| set_field(&mut c.cluster.join, read_text(v).map(|at| Some(at.to_owned()))))
         .example("10.0.0.1:4720")
@@ -78,7 +78,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("cluster.replace",
         |c, v| set_field(&mut c.cluster.replace, cluster::read_node_id(v).map(Some)))
         .example("e2dd0fab7bf8198c77e7e1dd7f6efddb")
-        .help("With cluster.join: id of a node with a lost disk, whose place this one takes."),
+        .help("Id of a node with a lost disk, whose place this one takes without a commit."),
     Setting::new("cluster.advertise_address",
         |c, v| set_field(&mut c.cluster.advertise_address,
             read_text(v).and_then(str::parse).map(Some)))

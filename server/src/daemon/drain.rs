@@ -18,16 +18,11 @@ use crate::rt::RtEnv;
 
 /// Longest wait for Redis commands after the delay. FLUSHDB can take much longer.
 const MAX_COMMAND_WAIT: Duration = Duration::from_secs(3);
-/// The default delay beside cluster clients: go-redis and GLIDE ask for the slots once a minute.
-const HAND_OVER_DELAY: Duration = Duration::from_secs(70);
 
 /// Shared by the signal thread and all cores.
 #[derive(Debug)]
 pub(super) struct Drain {
     delay: Duration,
-    hand_over_delay: Duration,
-    /// Whether Redis clients would move to another node.
-    can_hand_over: AtomicBool,
     started: OnceLock<Instant>,
     /// Requests in flight per executor, 1 until it drains.
     in_flight: Vec<AtomicUsize>,
@@ -39,21 +34,7 @@ impl Drain {
     pub(super) fn new(config: &Config, executors: usize) -> Self {
         let in_flight = (0..executors).map(|_| AtomicUsize::new(1)).collect();
         let has_commands = (0..executors).map(|_| AtomicBool::new(true)).collect();
-        let delay = config.shutdown_delay;
-        let is_chosen =
-            config.is_chosen("shutdown.delay") || delay != Config::default().shutdown_delay;
-        Drain {
-            delay,
-            hand_over_delay: if is_chosen { delay } else { HAND_OVER_DELAY },
-            can_hand_over: AtomicBool::new(false),
-            started: OnceLock::new(),
-            in_flight,
-            has_commands,
-        }
-    }
-
-    fn choose_delay(&self) -> Duration {
-        if self.can_hand_over.load(Ordering::SeqCst) { self.hand_over_delay } else { self.delay }
+        Drain { delay: config.shutdown_delay, started: OnceLock::new(), in_flight, has_commands }
     }
 
     /// Records the requests in flight on a core; returns how many the core must wait for.
@@ -72,11 +53,9 @@ impl Drain {
         let Some(started) = self.started.get() else { return };
         core.announce_stop();
         let is_awaited = core.control().is_none_or(|control| {
-            let can_hand_over = control.cluster().can_hand_over_clients();
-            self.can_hand_over.store(can_hand_over, Ordering::SeqCst);
-            control.has_load_balancer() || can_hand_over
+            control.has_load_balancer() || control.cluster().can_hand_over_clients()
         });
-        let overtime = started.elapsed().checked_sub(self.choose_delay());
+        let overtime = started.elapsed().checked_sub(self.delay);
         if !is_awaited
             || overtime.is_some_and(|it| !self.hold_commands(core, env) || it >= MAX_COMMAND_WAIT)
         {
@@ -96,17 +75,6 @@ impl Drain {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn cluster_clients_lengthen_only_the_default_delay() {
-        let chosen = Config { shutdown_delay: Duration::from_secs(2), ..Config::default() };
-        for (config, seconds) in [(Config::default(), [10, 70]), (chosen, [2, 2])] {
-            let drain = Drain::new(&config, 1);
-            let before = drain.choose_delay();
-            drain.can_hand_over.store(true, Ordering::SeqCst);
-            assert_eq!([before, drain.choose_delay()], seconds.map(Duration::from_secs));
-        }
-    }
 
     #[test]
     fn idle_core_waits_for_the_others() {

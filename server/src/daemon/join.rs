@@ -1,45 +1,127 @@
-//! `coronetd --join HOST:PORT`: a new node starts from the cluster view of a running node.
+//! A new node starts from the cluster view of a running node: the one in `cluster.join`, or else any
+//! in `cluster.initial_nodes`. A listed node that finds none founds the cluster with the others.
 
 use std::path::Path;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use coronet_net::client::{Client, blocking, tls};
+use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::snapshot::{self, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{NodeId, Topology};
 
-use super::DaemonError;
+use rustls::ClientConfig;
+
+use super::requirements::read_stored_identity;
+use super::{DaemonError, contact};
 use crate::config::Config;
 use crate::inspect::FileKind;
 use crate::node::{ClusterError, StoredCluster};
+use crate::rt::log_line;
 
 /// A node under full load may respond late.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node that is not listed waits so long for the listed ones. systemd allows a start 90 s.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The cluster view fetched from the node at `cluster.join`.
+/// The cluster view fetched from a member.
 #[derive(Clone)]
 pub(super) struct JoinedView {
     pub contact: String,
     pub encoded: Vec<u8>,
     /// Fixed for the whole cluster.
     pub partitions: u32,
+    members: Vec<Member>,
 }
 
-/// Fetches the cluster view for the first start. Returns `None` if the data directory has a view,
-/// or if `cluster.join` is not set.
+/// Fetches the cluster view for the first start; `None` if the node goes on with what it has.
+///
+/// Call it before the ports are bound: listed nodes that start together would wait for each other.
 pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedView>, DaemonError> {
-    let Some(address) = &config.cluster.join else { return Ok(None) };
-    if dir.join(FileKind::ClusterView.name()).exists() {
+    let is_founder = config.cluster.is_founder(config);
+    let is_new = match dir.join(FileKind::ClusterView.name()) {
+        path if path.exists() => is_unplaced(&path),
+        _ => !is_founder || !dir.join(FileKind::Identity.name()).exists(),
+    };
+    if !is_new || !config.cluster.is_clustered() {
         return Ok(None);
     }
-    let failed = |cause: String| DaemonError::Join { address: address.clone(), cause };
+    super::security::check_files(config)?;
+    let files = config.security.tls_files();
+    let tls = files.map(|it| tls::load_mutual_config(&it.ca, &it.cert, &it.key)).transpose()?;
+    let contact = match &config.cluster.join {
+        Some(address) => Some(address.clone()),
+        None if is_founder => contact::find_member(config, tls.as_ref()),
+        None => Some(wait_for_member(config, tls.as_ref())?),
+    };
+    let Some(contact) = contact else { return Ok(None) };
+    let view = download_view(config, &contact, tls)?;
+    let own_id = read_stored_identity(config).map(|identity| identity.node_id);
+    // The others have completed the bootstrap in which this node took part.
+    if is_founder && view.members.iter().any(|member| Some(member.id) == own_id) {
+        return Ok(None);
+    }
+    let own_address = config.cluster.peer_address(config);
+    let mut others =
+        view.members.iter().filter(|it| Some(it.id) != own_id.or(config.cluster.replace));
+    if let Some(former) = others.find(|member| member.peer_address == own_address) {
+        log_line(format!(
+            "coronetd: node {} has had this address, but the data directory is empty; joining as a new \
+             node; if its volume is not mounted, mount it and restart; otherwise `coronet cluster \
+             commit` lets this node replace that one",
+            former.id
+        ));
+    }
+    Ok(Some(view))
+}
+
+/// Whether the stored view is that of a node without data, which has waited in vain for a bootstrap.
+fn is_unplaced(path: &Path) -> bool {
+    let view = std::fs::read(path).ok().and_then(|bytes| snapshot::decode(&bytes).ok());
+    view.is_some_and(|view| {
+        let has_served = |member: &Member| member.id == view.from && member.cleaned > 0;
+        !view.cluster.is_standalone()
+            && view.delta.topology.is_none()
+            && !view.delta.members.iter().any(has_served)
+    })
+}
+
+fn wait_for_member(
+    config: &Config,
+    tls: Option<&Arc<ClientConfig>>,
+) -> Result<String, DaemonError> {
+    let (start, me) = (Instant::now(), config.cluster.advertised_address(config));
+    log_line(format!(
+        "coronetd: {me} joins the cluster once a node in cluster.initial_nodes is a running member"
+    ));
+    while start.elapsed() < SEARCH_TIMEOUT {
+        if let Some(address) = contact::find_member(config, tls) {
+            return Ok(address);
+        }
+        std::thread::sleep(SEARCH_INTERVAL);
+    }
+    let cause = format!(
+        "none of them is a running member; start them, or name any member with --join; if this node \
+         should found the cluster, list its address {me}"
+    );
+    Err(DaemonError::Join { address: "cluster.initial_nodes".to_owned(), cause })
+}
+
+fn download_view(
+    config: &Config,
+    address: &str,
+    tls: Option<Arc<ClientConfig>>,
+) -> Result<JoinedView, DaemonError> {
+    let failed = |cause: String| DaemonError::Join { address: address.to_owned(), cause };
     let mut settings =
         Client::builder().pinned().connect_timeout(CONNECT_TIMEOUT).name("coronetd --join");
-    if let Some(files) = config.security.tls_files() {
-        settings = settings.tls(tls::load_mutual_config(&files.ca, &files.cert, &files.key)?);
+    if let Some(tls) = tls {
+        settings = settings.tls(tls);
     }
-    let client = blocking::Client::connect_with(settings, address.as_str());
+    let client = blocking::Client::connect_with(settings, address);
     let client = client.map_err(|error| failed(error.to_string()))?;
     if let Some(node) = config.cluster.replace {
         check_replaceable(&client, node).map_err(failed)?;
@@ -72,7 +154,12 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
         }
         Some(topology) => {
             let partitions = topology.table().partitions();
-            Ok(Some(JoinedView { contact: address.clone(), encoded, partitions }))
+            Ok(JoinedView {
+                contact: address.to_owned(),
+                encoded,
+                partitions,
+                members: decoded.delta.members,
+            })
         }
         None => {
             Err(failed("it is still bootstrapping; start all initial nodes and retry".to_owned()))

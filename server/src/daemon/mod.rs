@@ -9,6 +9,7 @@
 
 mod allocator;
 mod cli;
+mod contact;
 mod dev_cluster;
 mod drain;
 mod error;

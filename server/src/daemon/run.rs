@@ -91,18 +91,18 @@ pub(super) fn run_node(
     let mut cpus = config.data_cores.choose_cpus(&available_cpus(), &config.control_cores);
     let data_cores = cpus.len().max(config.data_cores.requested());
     cpus.extend(config.control_cores.own_cpus());
+    let joined_view = join::fetch_view(&config, &dir)?;
     let StartResources { client_listener, front_end_listeners, peer_listener, lock } =
         prepare_start(&derive_requirements(&config, dir.clone()))?;
     check_cpus_exist(&cpus)?;
     let security = Security::start(&config, &cpus)?;
     crate::rt::inventory::take_inventory(&dir);
-    let joined_view = join::fetch_view(&config, &dir)?;
     if let Some(view) = &joined_view {
         config.partitions = view.partitions;
     }
     let config = &config;
     let warnings = [
-        config.cluster.find_replica_shortfall(),
+        config.cluster.find_replica_shortfall().filter(|_| config.cluster.is_founder(config)),
         config.cluster.find_unreachable_client_address(config),
     ];
     warnings.iter().flatten().for_each(|warning| log_line(format!("coronetd: {warning}")));
@@ -122,7 +122,8 @@ pub(super) fn run_node(
     let setup = Arc::new(NodeSetup {
         settings: config.clone(),
         service: Arc::new(ServiceManager::new(cpus.len())),
-        resp_view: resp_port.map(|(_, it)| Arc::new(resp::build_first_view(config, node, *it))),
+        resp_view: resp_port
+            .map(|(_, it)| Arc::new(resp::build_first_view(config, node, *it, client_address))),
         drain: Arc::new(Drain::new(config, cpus.len())),
         cluster: build_cluster_config(config, &data, &dir, client_address, stored_cluster)?,
         shard: build_shard_config(config, &data, converted, client_address.port()),
@@ -273,9 +274,9 @@ fn build_cluster_config(
         cleaned: 0,
     };
     Ok(ClusterConfig {
-        bootstrap: match settings.join {
-            Some(_) => join::derive_bootstrap_config(&stored)?,
-            None => settings.to_bootstrap_config(identity.partitions),
+        bootstrap: match settings.is_clustered() && !settings.is_founder(config) {
+            true => join::derive_bootstrap_config(&stored)?,
+            false => settings.to_bootstrap_config(identity.partitions),
         },
         me,
         stored,
@@ -472,7 +473,10 @@ fn build_control(
     let cluster = cluster.map_err(DaemonError::Cluster)?;
     cluster.set_context_key(setup.shard.context_secret);
     let primary = Control::new(env.clone(), setup.data_cores, cluster);
-    setup.resp_view.iter().for_each(|view| primary.publish_resp_views(Arc::clone(view)));
+    setup
+        .resp_view
+        .iter()
+        .for_each(|view| primary.publish_resp_views(Arc::clone(view), setup.scripts.clone()));
     Ok(ControlRole::Primary(primary.with_settings(setup.settings.clone())))
 }
 

@@ -11,7 +11,7 @@ use coronet_net::client::tls::TlsFileError;
 use super::DaemonError;
 use super::logins::LoginThread;
 use super::requirements::read_stored_identity;
-use crate::config::Config;
+use crate::config::{Config, resp};
 use crate::node::Shard;
 use crate::node::access::{NodeName, User, Users};
 use crate::rt::executor::available_cpus;
@@ -72,6 +72,10 @@ fn load_tls(files: &TlsFiles, config: &Config) -> Result<NodeTls, TlsFileError> 
         let for_clients = cluster.advertised_client_address(config, config.clients);
         tls.check_address(&cluster.advertised_address(config), "cluster.advertise_address")?;
         tls.check_address(&for_clients, "cluster.advertise_client_address")?;
+        if let Some(listening) = config.resp.address.filter(|_| config.resp.has_discovery) {
+            let for_redis = resp::derive_address(config, listening, config.clients);
+            tls.check_address(&for_redis, "resp.advertise_address")?;
+        }
         let stored = read_stored_identity(config).map(|identity| identity.node_id);
         if let Some(node) = stored.or(cluster.replace) {
             tls.check_node_id(node)?;

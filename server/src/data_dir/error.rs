@@ -30,6 +30,12 @@ pub enum DataDirError {
     /// The data directory's partitions cannot be divided among the cores.
     #[error("{0}; change cores.data or partitions")]
     Placement(#[from] PartitionMapError),
+    #[error(
+        "the disk is too full to change from {from} to {to} data cores; free up to {} MiB, or set cores.data \
+         to {from}",
+        needed_bytes.div_ceil(1 << 20)
+    )]
+    NoRoomForCores { from: u16, to: u16, needed_bytes: u64 },
     #[error("{0}")]
     Engine(#[from] coronet_lsm::Error),
 }
@@ -37,6 +43,7 @@ pub enum DataDirError {
 impl DataDirError {
     pub(crate) fn is_disk_full(&self) -> bool {
         matches!(self, DataDirError::Io { kind: StorageFull | QuotaExceeded, .. })
+            || matches!(self, DataDirError::NoRoomForCores { .. })
             || matches!(self, DataDirError::Engine(error) if error.is_disk_full())
     }
 

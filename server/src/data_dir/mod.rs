@@ -97,7 +97,9 @@ impl DataDir {
         let mut changed_from = None;
         if identity.cores != options.cores {
             changed_from = Some(identity.cores);
-            identity = reshard::change_cores(env, dir, &identity, options).await?;
+            let changed = reshard::change_cores(env, dir, &identity, options).await;
+            identity =
+                changed.map_err(|error| reshard::explain_failure(error, &identity, options))?;
         }
         let opened = DataDir { dir: dir.to_owned(), identity, changed_from, is_new_node: is_new };
         opened.create_core_dirs(env).await?;

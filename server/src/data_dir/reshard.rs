@@ -58,6 +58,22 @@ pub(super) async fn change_cores<E: Env>(
     Ok(identity)
 }
 
+/// The old engines flush their memtables, and each new one begins a WAL.
+pub(super) fn explain_failure(
+    error: DataDirError,
+    old: &Identity,
+    options: &DataDirOptions,
+) -> DataDirError {
+    let (from, to, engine) = (old.cores, options.cores, &options.engine);
+    let unflushed = (engine.memtable_bytes * (1 + engine.max_immutable_memtables)) as u64;
+    let needed_bytes = u64::from(from) * unflushed + u64::from(to) * 2 * engine.wal_segment_bytes;
+    if error.is_disk_full() {
+        DataDirError::NoRoomForCores { from, to, needed_bytes }
+    } else {
+        error
+    }
+}
+
 /// Moves everything from the WAL into SSTables, which can be linked.
 async fn flush_engine<E: Env>(
     env: &E,

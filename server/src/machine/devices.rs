@@ -30,6 +30,26 @@ pub struct Device {
 }
 
 impl Device {
+    /// Whether a hypervisor provides the disk. Its name and `rotational` then say nothing of the hardware.
+    pub fn is_virtual(&self) -> bool {
+        let path = self.dir.canonicalize().unwrap_or_default();
+        let [vendor, model] =
+            ["vendor", "model"].map(|it| read_value(self.dir.join("device").join(it)));
+        let described = format!("{} {vendor} {model}", path.display()).to_lowercase();
+        let marks = [
+            "virtio",
+            "vmbus",
+            "/vbd-",
+            "virtual disk",
+            "vmware",
+            "qemu",
+            "vbox",
+            "google",
+            "elastic block",
+        ];
+        marks.iter().any(|mark| described.contains(mark))
+    }
+
     fn read(root: &Path, dir: PathBuf) -> Device {
         // With NVMe multipath the disk belongs to a subsystem, which links to its controllers.
         let mut owners = list_dir(dir.join("device"));

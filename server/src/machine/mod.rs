@@ -4,6 +4,7 @@
 //! machine of which nothing is known, cores take the first CPUs. `config` decides how many cores
 //! there are; `placement` decides where they run (`docs/decisions/0090-the-machine.md`).
 
+pub mod cgroups;
 mod devices;
 mod placement;
 

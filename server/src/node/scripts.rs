@@ -13,8 +13,9 @@ use coronet_net::front_end::describe_error;
 use coronet_net::front_end::script::{ScriptHost, describe_script_refusal};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::{
-    Interpreter, ScriptAccess, ScriptCall, ScriptInput, ScriptResult, ScriptRunner,
+    Interpreter, ScriptAccess, ScriptCall, ScriptForm, ScriptInput, ScriptResult, ScriptRunner,
 };
+use coronet_ring::key_hash;
 use coronet_script::{CpuClock, Limits, Outcome, Sandbox, Script, Stop};
 
 use crate::node::NodeEnv;
@@ -39,11 +40,15 @@ const MAX_SHORT_SOURCE_BYTES: usize = 4 << 10;
 const STEPS_PER_MICRO: u64 = 100;
 /// What a script has built is then stored or sent, and no admission has expected it.
 const BYTES_PER_MICRO: usize = 50;
+/// A command outside of Lua may copy the value.
+const COPIED_BYTES_PER_MICRO: u64 = 1000;
 /// Long scripts get a quarter of the time, and 50 ms at once.
 const DEBT_PER_MICRO: u64 = 4;
 const MAX_DEBT_MICROS: u64 = 200_000;
 /// A higher debt comes from a clock that was set back.
 const IMPOSSIBLE_DEBT_MICROS: u64 = 10_000_000;
+
+const MALFORMED: &str = "FAILED ERR a step of the transaction is malformed: report this bug";
 
 #[derive(Debug)]
 struct CoreInterpreter {
@@ -70,12 +75,74 @@ struct RoundRunner<'a> {
 
 impl ScriptRunner for RoundRunner<'_> {
     fn run(&self, call: &ScriptCall<'_>, input: ScriptInput) -> ScriptResult {
+        match call.form {
+            ScriptForm::Transaction => self.run_transaction(call, input),
+            _ => self.run_step(call, input).0,
+        }
+    }
+}
+
+impl RoundRunner<'_> {
+    /// The steps together have the time and the reply of one long script. If one is refused, all are.
+    fn run_transaction(&self, call: &ScriptCall<'_>, mut input: ScriptInput) -> ScriptResult {
+        let limits = self.core.extend_limits(LONG, input.bytes);
+        let mut reply = format!("*{}\r\n", call.arguments.len()).into_bytes();
+        let (mut has_expiry, mut total_micros) = (false, 0);
+        for step in &call.arguments {
+            let Some(step) = ScriptCall::decode(step) else { return refuse(MALFORMED) };
+            input.seed = key_hash(&input.seed.to_le_bytes());
+            let draft = std::mem::take(&mut input.draft);
+            let (result, micros) = self.run_step(&step, ScriptInput { draft, ..input });
+            let Some(draft) = result.draft else { return result };
+            input.draft = draft;
+            reply.extend(result.reply);
+            has_expiry |= result.has_expiry;
+            total_micros += micros;
+            if total_micros > limits.cpu_micros || reply.len() > limits.reply_bytes {
+                let stop = if reply.len() > limits.reply_bytes { Stop::Reply } else { Stop::Time };
+                let reason = describe_stop(stop, &limits);
+                return refuse(&format!(
+                    "UNSUPPORTED ERR the transaction has changed nothing: {reason}"
+                ));
+            }
+        }
+        ScriptResult { reply, draft: Some(input.draft), has_expiry }
+    }
+
+    /// Also returns the microseconds that it has taken.
+    fn run_step(&self, call: &ScriptCall<'_>, input: ScriptInput) -> (ScriptResult, u64) {
+        match call.form {
+            ScriptForm::Lua => self.run_lua(call, input),
+            ScriptForm::Command => {
+                let micros = input.bytes as u64 / COPIED_BYTES_PER_MICRO;
+                let max_reply_bytes = LONG.reply_bytes + input.bytes;
+                let mut host = ScriptHost::new(call, input, max_reply_bytes);
+                let words = Vec::from_iter(call.arguments.iter().map(|word| word.to_vec()));
+                let result = match host.execute_command(&words) {
+                    Ok(reply) => {
+                        ScriptResult { reply, draft: Some(host.draft), has_expiry: host.has_expiry }
+                    }
+                    Err(reason) => {
+                        refuse(&format!("UNSUPPORTED ERR nothing was changed: {reason}"))
+                    }
+                };
+                (result, micros)
+            }
+            ScriptForm::Reply => {
+                let (reply, draft) = (call.source.to_vec(), Some(input.draft));
+                (ScriptResult { reply, draft, has_expiry: false }, 0)
+            }
+            ScriptForm::Transaction => (refuse(MALFORMED), 0),
+        }
+    }
+
+    fn run_lua(&self, call: &ScriptCall<'_>, input: ScriptInput) -> (ScriptResult, u64) {
         let ScriptInput { now, seed, .. } = input;
         let debt = self.core.paid_off_at.load(Ordering::Relaxed).saturating_sub(now);
         let debt = if debt < IMPOSSIBLE_DEBT_MICROS { debt } else { 0 };
         let is_busy = debt > MAX_DEBT_MICROS;
         if is_busy && call.source.len() > MAX_SHORT_SOURCE_BYTES {
-            return refuse(&describe_busy());
+            return (refuse(&describe_busy()), 0);
         }
         let [short, long] = [SHORT, LONG].map(|it| self.core.extend_limits(it, input.bytes));
         let limits = if is_busy { short } else { long };
@@ -87,7 +154,8 @@ impl ScriptRunner for RoundRunner<'_> {
         }
         let ScriptHost { draft, has_expiry, .. } = &mut *host.borrow_mut();
         let draft = Some(std::mem::take(draft));
-        match outcome.reply {
+        let micros = outcome.cpu_micros.max(outcome.steps / STEPS_PER_MICRO);
+        let result = match outcome.reply {
             Ok(reply) => ScriptResult { reply, draft, has_expiry: *has_expiry },
             Err(Stop::Steps | Stop::Memory | Stop::Time | Stop::Reply) if is_busy => {
                 refuse(&describe_busy())
@@ -96,7 +164,8 @@ impl ScriptRunner for RoundRunner<'_> {
                 draft: draft.filter(|_| seeded(Bug::StoppedScriptWrites)),
                 ..refuse(&describe_script_refusal(&describe_stop(stop, &limits)))
             },
-        }
+        };
+        (result, micros)
     }
 }
 

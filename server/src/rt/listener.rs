@@ -131,7 +131,7 @@ impl Listener {
         let mut local = None;
         if completion.result >= 0 {
             let socket = own_fd(completion.result);
-            if !(matches!(self.kind, ConnKind::FrontEnd(_)) && is_given_up(socket.as_raw_fd())) {
+            if !(self.kind.is_client() && is_given_up(socket.as_raw_fd())) {
                 local = self.assign_core(core, socket, stats);
             }
         } else if is_shortage(completion.result) {

@@ -17,7 +17,7 @@ use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SignatureAlgorithm,
 };
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{DnsName, ServerName};
 
 use super::print;
 use super::replace_file::{PUBLIC_MODE, SECRET_MODE, replace_file};
@@ -49,7 +49,7 @@ pub struct CreateArgs {
     /// default.
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// Certify a node for all IP addresses and host names that nodes and clients dial. Can be
+    /// Certify a node for all IP addresses, host names and wildcards that nodes and clients dial. Can be
     /// repeated.
     #[arg(long, value_name = "HOST,..", value_parser = parse_hosts)]
     node: Vec<String>,
@@ -66,8 +66,15 @@ pub struct CreateArgs {
 }
 
 fn parse_hosts(text: &str) -> Result<String, String> {
-    if let Some(host) = text.split(',').find(|host| ServerName::try_from(*host).is_err()) {
-        return Err(format!("{host:?} is not an IP address or host name: leave out the port"));
+    let is_valid = |host: &&str| match host.strip_prefix("*.") {
+        // Clients refuse a wildcard right below a top-level domain.
+        Some(domain) => domain.contains('.') && DnsName::try_from(domain).is_ok(),
+        None => ServerName::try_from(*host).is_ok(),
+    };
+    if let Some(host) = text.split(',').find(|host| !is_valid(host)) {
+        return Err(format!(
+            "{host:?} is not an IP address or host name, or a wildcard such as *.db.example: leave out the port"
+        ));
     }
     Ok(text.to_owned())
 }
@@ -136,7 +143,7 @@ fn create_certificates(args: &CreateArgs) -> Result<Exit, CliError> {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         let key = KeyPair::generate_for(KEY_ALGORITHM)?;
-        let path = args.dir.join(format!("{unit}-{name}.crt"));
+        let path = args.dir.join(format!("{unit}-{}.crt", name.replace('*', "_")));
         store_certificate(&path, &params.signed_by(&key, &issuer)?, &key)
     };
     for node in &args.node {

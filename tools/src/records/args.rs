@@ -75,6 +75,9 @@ pub struct ImportArgs {
     /// Take the values from this column or JSON member.
     #[arg(long, value_name = "NAME", default_value = "value")]
     pub value_column: String,
+    /// Read keys, values or both as hexadecimal digits, with or without 0x, as Cassandra writes a blob.
+    #[arg(long, value_name = "key,value", value_delimiter = ',', value_parser = ["key", "value"])]
+    pub hex: Vec<String>,
     /// Leave out these columns or JSON members.
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     pub ignore_columns: Vec<String>,
@@ -161,6 +164,7 @@ impl ImportArgs {
             ("--encoding", self.encoding.is_some()),
             ("--key-column", self.key_column != "key"),
             ("--value-column", self.value_column != "value"),
+            ("--hex", !self.hex.is_empty()),
             ("--ignore-columns", !self.ignore_columns.is_empty()),
         ];
         let of_redis = [

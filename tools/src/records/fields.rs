@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coronet_net::TypedValue;
 use coronet_net::text::{parse_lifetime, parse_time};
+use data_encoding::HEXLOWER_PERMISSIVE;
 
 use super::args::ImportArgs;
 use super::json::{self, TypedParser};
@@ -92,7 +93,12 @@ impl<'a> Fields<'a> {
         Ok(fields)
     }
 
-    pub fn to_record(&self) -> Result<Record, String> {
+    pub fn into_record(mut self, args: &ImportArgs) -> Result<Record, String> {
+        for (field, name) in [(Field::KeyEncoding, "key"), (Field::Encoding, "value")] {
+            if args.hex.iter().any(|it| it == name) && self.read_trimmed(field).is_empty() {
+                self[field] = Some("hex".into());
+            }
+        }
         let key = self[Field::Key].as_deref().ok_or("the key is missing: add one")?;
         let key = decode_bytes(key, &self.read_word(Field::KeyEncoding))?;
         let values = match &*self.read_word(Field::Type) {
@@ -268,8 +274,14 @@ fn decode_bytes(text: &str, encoding: &str) -> Result<Vec<u8>, String> {
         "base64" => STANDARD
             .decode(strip_apostrophe(text.trim()))
             .map_err(|_| format!("{} is not base64: correct it or its encoding", quote(text))),
+        "hex" => {
+            let digits = strip_apostrophe(text.trim());
+            let digits = digits.strip_prefix("0x").or(digits.strip_prefix("0X")).unwrap_or(digits);
+            let bytes = HEXLOWER_PERMISSIVE.decode(digits.as_bytes());
+            bytes.map_err(|_| format!("{} is not hex: correct it or its encoding", quote(text)))
+        }
         _ => Err(format!(
-            "unknown encoding {}: use utf-8, base64, apostrophe or json",
+            "unknown encoding {}: use utf-8, base64, hex, apostrophe or json",
             quote(encoding)
         )),
     }

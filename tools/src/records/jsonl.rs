@@ -17,7 +17,7 @@ pub fn read_records(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Res
     }
     while !lines.current().is_empty() {
         let record = Fields::from_json(lines.current().trim_end(), |name| find_field(name, args))
-            .and_then(|fields| fields.to_record());
+            .and_then(|fields| fields.into_record(args));
         queue.send_record(Origin::Line(lines.number()), record)?;
         lines.advance_to_text()?;
     }

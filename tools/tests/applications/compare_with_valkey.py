@@ -48,7 +48,8 @@ ON_KEYS = """
     HMGET key member+, HGETALL key, HKEYS key, HVALS key, HLEN key, HSTRLEN key member, HEXISTS key member,
     GETEX key expiry?, GETEX key PERSIST, TTL key, PTTL key, EXPIRE key seconds presence?,
     PEXPIRE key millis presence?, EXPIREAT key date comparison? comparison?, PEXPIREAT key instant comparison?,
-    EXPIRETIME key, PEXPIRETIME key, PERSIST key, MEMORY USAGE key, PING, ECHO value, GET, HSET key member
+    EXPIRETIME key, PEXPIRETIME key, PERSIST key, MEMORY USAGE key, PING, ECHO value, GET, HSET key member,
+    APPEND key value, GETRANGE key amount amount, SPOP key 9, SPOP key 0, SPOP key -1, SRANDMEMBER key 0
 """.split(",")
 OUTSIDE_TRANSACTIONS = """
     SSCAN key 0 MATCH pattern, HSCAN key 0 MATCH pattern NOVALUES?, SCAN 0 MATCH pattern COUNT 1000, KEYS pattern,
@@ -121,7 +122,7 @@ def normalize(command: list[str], reply: Any) -> Any:
             return cursor, normalize(["HGETALL" if name == "HSCAN" and "NOVALUES" not in command else "KEYS"], found)
         case "HGETALL", list():
             return sorted(zip(reply[::2], reply[1::2], strict=True))
-        case "KEYS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" | "HKEYS" | "HVALS", list():
+        case "KEYS" | "SPOP" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" | "HKEYS" | "HVALS", list():
             return sorted(reply)
     return reply
 

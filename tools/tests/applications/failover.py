@@ -1,6 +1,6 @@
 """Restarts three nodes in turn, then kills one, under the load of cluster clients.
 
-A client is a program that gets a prefix for its keys and the ports of the nodes. For each line of its input it runs
+A client is a program that gets a prefix for its keys and the addresses of the nodes. For each line of its input it runs
 a round: for 12 keys at once it sets the key to the line, reads it back, and increments KEY:count. Then it prints
 "ok" or an error.
 """
@@ -24,13 +24,13 @@ PAUSE_SECONDS = 0.02
 
 
 class Load(threading.Thread):
-    def __init__(self, client: str, phase: str, ports: list[int]) -> None:
+    def __init__(self, client: str, phase: str, addresses: list[str]) -> None:
         name, command = client.split("=", 1)
         super().__init__(name=name, daemon=True)
         self.prefix = f"{name}:{phase}:"
         self.rounds: list[tuple[float, str]] = []
         self.is_stopping = False
-        arguments = [*shlex.split(command), self.prefix, *map(str, ports)]
+        arguments = [*shlex.split(command), self.prefix, *addresses]
         self.process = subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.start()
 
@@ -61,8 +61,8 @@ def wait_until_served(loads: list[Load]) -> None:
 
 
 @contextmanager
-def run_loads(clients: list[str], phase: str, nodes: Nodes) -> Iterator[list[Load]]:
-    loads = [Load(client, phase, nodes.ports) for client in clients]
+def run_loads(clients: list[str], phase: str, addresses: list[str]) -> Iterator[list[Load]]:
+    loads = [Load(client, phase, addresses) for client in clients]
     try:
         wait_until_served(loads)
         yield loads
@@ -78,7 +78,7 @@ def run_loads(clients: list[str], phase: str, nodes: Nodes) -> Iterator[list[Loa
 
 
 def restart_in_turn(clients: list[str], nodes: Nodes) -> Iterator[bool]:
-    with run_loads(clients, "restart", nodes) as loads:
+    with run_loads(clients, "restart", nodes.addresses) as loads:
         started_at = time.monotonic()
         for port in nodes.ports:
             nodes.stop(port, signal.SIGTERM)
@@ -93,7 +93,7 @@ def restart_in_turn(clients: list[str], nodes: Nodes) -> Iterator[bool]:
 
 
 def kill_one(clients: list[str], nodes: Nodes, max_seconds: float) -> Iterator[bool]:
-    with run_loads(clients, "kill", nodes) as loads:
+    with run_loads(clients, "kill", nodes.addresses) as loads:
         killed_at = time.monotonic()
         nodes.stop(nodes.ports[0], signal.SIGKILL)
         wait_until_served(loads)
@@ -107,7 +107,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("clients", nargs="+", metavar="NAME=COMMAND")
     parser.add_argument("--max-seconds", type=float, default=float("inf"), help="bound for the failover")
-    parser.add_argument("--delay", default="1s", help="shutdown.delay of the nodes, or default")
+    parser.add_argument("--delay", default="2s", help="shutdown.delay of the nodes, or default")
     args = parser.parse_args()
     with Nodes(3, **({} if args.delay == "default" else {"shutdown_delay": args.delay})) as nodes:
         results = [*restart_in_turn(args.clients, nodes), *kill_one(args.clients, nodes, args.max_seconds)]

@@ -4,8 +4,8 @@ const { createInterface } = require("node:readline");
 
 const { Cluster } = require("ioredis");
 
-const [prefix, ...ports] = process.argv.slice(2);
-const client = new Cluster(ports.map((port) => ({ host: "127.0.0.1", port: Number(port) })));
+const [prefix, ...addresses] = process.argv.slice(2);
+const client = new Cluster(addresses);
 const lua = "return redis.call('INCR', KEYS[1])";
 client.defineCommand("incrBySha", { numberOfKeys: 1, lua });
 const increments = [(key) => client.incr(key), (key) => client.eval(lua, 1, key), (key) => client.incrBySha(key)];

@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from redis.cluster import ClusterNode, RedisCluster
 
-prefix, *ports = sys.argv[1:]
-client = RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", int(port)) for port in ports])
+prefix, *addresses = sys.argv[1:]
+client = RedisCluster(startup_nodes=[ClusterNode(*address.split(":")) for address in addresses])
 SOURCE = "return redis.call('incr', KEYS[1])"
 # Another text, so that EVAL does not cache it for EVALSHA.
 script = client.register_script(f"{SOURCE} -- registered")

@@ -32,8 +32,8 @@ def wait_until(what: str, is_done: Callable[[], object]) -> None:
 class Connection(AbstractContextManager["Connection"]):
     """Statuses, errors, nulls and the scalars of RESP3 retain their first character."""
 
-    def __init__(self, port: int) -> None:
-        with socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS) as connection:
+    def __init__(self, port: int, host: str = "127.0.0.1") -> None:
+        with socket.create_connection((host, port), TIMEOUT_SECONDS) as connection:
             self.stream = connection.makefile("rwb")
 
     def __exit__(self, *_: object) -> None:
@@ -81,6 +81,7 @@ class Nodes(AbstractContextManager["Nodes"]):
         has_room = shutil.disk_usage("/dev/shm").free > 2 << 30
         self.directory = tempfile.TemporaryDirectory(dir="/dev/shm" if has_room else None)
         self.ports = [PORT + 10 * index + 5 for index in range(count)]
+        self.addresses = [f"127.0.0.1:{port}" for port in self.ports]
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.settings = {"partitions": "16", "memory_memtable": "4MiB", "memory_block_cache": "16MiB"} | settings
         self.settings["write_allow_volatile_disk"] = "true"
@@ -123,8 +124,8 @@ class Nodes(AbstractContextManager["Nodes"]):
         del self.processes[port]
 
     def wait_for_shares(self, expected: list[int] | None = None) -> None:
-        """Until all running nodes name these ports; by default, each other."""
-        ports = sorted(expected or self.processes)
+        """Until all running nodes name these ports; by default, those of each other's cluster clients."""
+        ports = sorted(expected or [port - 5 * (len(self.ports) > 1) for port in self.processes])
 
         def is_known(asked: int) -> bool:
             shares = ask(asked, "CLUSTER SLOTS")

@@ -27,13 +27,13 @@ class Discovery(unittest.TestCase):
                 self.assertEqual(ask(first, f"CLUSTER KEYSLOT {key}"), redis.crc.key_slot(key.encode()))
 
             nodes.processes[third].terminate()
-            nodes.wait_for_shares([first, second])
-            self.assertIn(f":{third}@0 myself,master - 0 0 0 connected\n".encode(), ask(third, "CLUSTER NODES"))
+            nodes.wait_for_shares([first - 5, second - 5])
+            self.assertIn(f":{third - 5}@0 myself,master - 0 0 0 connected\n".encode(), ask(third, "CLUSTER NODES"))
             self.assertEqual(ask(third, "SET served 1"), "+OK")
 
             nodes.stop(third, signal.SIGKILL)
             nodes.start(third, resp_advertise_address=f"localhost:{third + 1}")
-            nodes.wait_for_shares([first, second, third + 1])
+            nodes.wait_for_shares([first - 5, second - 5, third + 1])
             self.assertIn(b" localhost:", ask(first, "CLUSTER NODES"))
 
             nodes.stop(third, signal.SIGKILL)

@@ -33,6 +33,7 @@ const CLUSTER: ImportTable = &[
     ("regions", &["peers", "coordination", "membership"]),
     ("commands", &["coordination", "membership"]),
     ("discovery", &["coordination", "membership"]),
+    ("loaded_scripts", &["coordination", "membership", "discovery"]),
 ];
 
 const REPAIR: ImportTable = &[

@@ -25,6 +25,7 @@ mod data_types;
 mod datadir;
 mod examples;
 mod feed;
+mod fleet;
 mod full_disk;
 mod identity;
 mod inputs;

@@ -355,6 +355,16 @@ pub(super) fn start_draft(found: &GetReply<'_>) -> Draft {
     Draft::new(value, newest.expiry, found.iter().any(|sibling| !sibling.typed))
 }
 
+/// Negative positions count from the end.
+fn cut_range(bytes: &[u8], first: i64, last: i64) -> &[u8] {
+    if last < first && first < 0 {
+        return &[];
+    }
+    let len = bytes.len() as i64;
+    let [first, last] = [first, last].map(|at| if at < 0 { (at + len).max(0) } else { at });
+    bytes.get(first as usize..(last.min(len - 1) + 1) as usize).unwrap_or_default()
+}
+
 pub(super) fn write_property(reply: ReadReply, draft: &Draft, now: u64, encoder: &mut Encoder<'_>) {
     let expiry = draft.value().map(|_| draft.expiry());
     match (reply, draft.value().map(TypedValue::to_bytes)) {
@@ -369,6 +379,9 @@ pub(super) fn write_property(reply: ReadReply, draft: &Draft, now: u64, encoder:
         (ReadReply::Presence, None) => encoder.write_error(NO_KEY_ERROR),
         (_, Some(None)) | (ReadReply::Siblings, _) => encoder.write_error(WRONG_TYPE_ERROR),
         (ReadReply::Value, string) => encoder.write_optional(string.flatten().as_deref()),
+        (ReadReply::Range(first, last), string) => {
+            encoder.write_bulk(cut_range(&string.flatten().unwrap_or_default(), first, last));
+        }
         (ReadReply::Length, string) => {
             encoder.write_integer(string.flatten().map_or(0, |bytes| bytes.len() as i64));
         }

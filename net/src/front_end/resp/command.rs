@@ -8,7 +8,7 @@ use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 
 use super::atomic::{AtomicWrite, BatchTask, WriteReply};
 use super::data_types::{Query, SetQuery, TypedCommand, decode_typed};
-use super::script::ScriptCommand;
+use super::script::{Rewrite, ScriptCommand};
 use super::select::DATABASES;
 use super::sets::SetOperation;
 use super::table::{COMMANDS, describe_refusal};
@@ -23,7 +23,7 @@ const MAX_SCAN_COUNT: u32 = 10_000;
 /// Those of Redis; no key has one of the last three.
 const TYPE_NAMES: [&str; 6] = ["string", "set", "hash", "list", "zset", "stream"];
 /// The exact text of Redis, because clients may match on it.
-const SYNTAX_ERROR: &str = "ERR syntax error";
+pub(super) const SYNTAX_ERROR: &str = "ERR syntax error";
 pub(super) const INTEGER_ERROR: &str = "ERR value is not an integer or out of range";
 
 /// The arguments of a command, its name included, borrowed from the input.
@@ -79,6 +79,8 @@ impl<'a> Arguments<'a> {
 pub(super) enum ReadReply {
     Value,
     Length,
+    /// GETRANGE, with its first and last position.
+    Range(i64, i64),
     Type,
     /// The remaining lifetime, in units of this many milliseconds.
     TimeToLive(u64),
@@ -197,7 +199,15 @@ pub(super) enum Command<'a> {
     CountKeys,
     /// KEYS with its pattern.
     Keys(Vec<u8>),
-    Flush,
+    Flush {
+        has_all_databases: bool,
+    },
+    Rewrite {
+        key: &'a [u8],
+        rewrite: Rewrite<'a>,
+        /// The whole command, for the replica that runs it.
+        words: Vec<&'a [u8]>,
+    },
     /// The keys differ.
     Rename {
         from: &'a [u8],
@@ -234,7 +244,15 @@ pub(super) fn find_name(args: Arguments<'_>) -> Result<&'static str, String> {
 
 /// Decodes a command; the error is the text of the reply. `now`: milliseconds since the Unix epoch.
 pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> {
-    let name = find_name(args)?;
+    decode_named(find_name(args)?, args, now)
+}
+
+/// Like [`decode`], with the result of [`find_name`].
+pub(super) fn decode_named<'a>(
+    name: &'static str,
+    args: Arguments<'a>,
+    now: u64,
+) -> Result<Command<'a>, String> {
     let count = args.len();
     match name {
         "GET" => Ok(build_read(args, ReadReply::Value)),
@@ -304,8 +322,10 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
             Err("UNSUPPORTED ERR transactions are atomic on one key only: watch one key".to_owned())
         }
         "KEYS" => Ok(Command::Keys(decode_pattern(args.get(1))?)),
-        "FLUSHDB" => match (count, args.read_keyword(1).as_str()) {
-            (1, _) | (2, "SYNC" | "ASYNC") => Ok(Command::Flush),
+        "FLUSHDB" | "FLUSHALL" => match (count, args.read_keyword(1).as_str()) {
+            (1, _) | (2, "SYNC" | "ASYNC") => {
+                Ok(Command::Flush { has_all_databases: name == "FLUSHALL" })
+            }
             _ => Err(SYNTAX_ERROR.to_owned()),
         },
         "SELECT" => match args.decode_number(1)? {
@@ -322,6 +342,13 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
             Ok(Command::Script(Box::new(ScriptCommand::decode_eval(name, args)?)))
         }
         "SCRIPT" => Ok(Command::Script(Box::new(ScriptCommand::decode_script(args)?))),
+        "GETRANGE" => {
+            Ok(build_read(args, ReadReply::Range(args.decode_number(2)?, args.decode_number(3)?)))
+        }
+        "APPEND" | "SPOP" => {
+            let (rewrite, words) = (Rewrite::decode(name, args)?, args.iter_from(0).collect());
+            Ok(Command::Rewrite { key: args.get(1), rewrite, words })
+        }
         "MEMORY" => decode_memory(args),
         "HSET" | "HMSET" if count % 2 == 1 => Err(describe_wrong_count(name)),
         _ => Ok(decode_typed(name, args)?.unwrap_or(Command::Session)),

@@ -11,6 +11,7 @@ use super::command::{Arguments, Command, build_conditional, decode_scan_options}
 use super::glob;
 use super::mutate::MutateTask;
 use super::reply::Encoder;
+use super::sample::Sample;
 use super::task::{MAX_COLLECTED_BYTES, find_newest_sibling};
 use crate::codec::{GetReply, ReplySibling};
 use crate::{Mutation, TypedValue};
@@ -43,6 +44,8 @@ pub(super) enum SetQuery {
     Scan {
         pattern: Vec<u8>,
     },
+    /// SRANDMEMBER.
+    Sample(Sample),
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -83,6 +86,7 @@ pub(super) fn decode_typed<'a>(
         "SCARD" => read_set(SetQuery::Count),
         "SISMEMBER" => read_set(SetQuery::Contains(args.get(2).to_vec())),
         "SMISMEMBER" => read_set(SetQuery::ContainsEach(collect_names())),
+        "SRANDMEMBER" => read_set(SetQuery::Sample(Sample::decode(args)?)),
         "SSCAN" => read_set(SetQuery::Scan { pattern: decode_scan_options(args, 2)?.pattern }),
         "HSETNX" => {
             let mutation = Mutation::assign_fields([(args.get(2), args.get(3))]).encode();
@@ -109,6 +113,17 @@ pub(super) fn decode_typed<'a>(
         _ => return Ok(None),
     };
     Ok(Some(Command::Typed { key, command: Box::new(command) }))
+}
+
+impl Command<'_> {
+    /// Lets a command that chooses at random choose by this number.
+    pub(super) fn set_seed(&mut self, draw_seed: impl FnOnce() -> u64) {
+        if let Command::Typed { command, .. } = self
+            && let TypedCommand::Query(Query::Set(SetQuery::Sample(sample))) = &mut **command
+        {
+            sample.seed = draw_seed();
+        }
+    }
 }
 
 impl Query {
@@ -174,6 +189,7 @@ impl SetQuery {
                 encoder.write_array(names.len());
                 names.iter().for_each(|name| encoder.write_integer(members.contains(name).into()));
             }
+            SetQuery::Sample(sample) => sample.write_reply(members, encoder),
             SetQuery::Scan { pattern } => {
                 let found = Vec::from_iter(members.iter().filter(|it| glob::is_match(pattern, it)));
                 start_scan_reply(found.len(), encoder);

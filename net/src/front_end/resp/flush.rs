@@ -1,7 +1,9 @@
-//! FLUSHDB: lists a page of keys, deletes them, and continues with the next page.
+//! FLUSHDB and FLUSHALL: lists a page of keys, deletes them, and continues with the next page.
 
+use coronet_ring::KeyspaceId;
 use coronet_ring::consensus::Condition;
 
+use super::cluster::Share;
 use super::errors::{describe_invalid_reply, format_error};
 use super::key_writes::KeyWrites;
 use super::reply::Encoder;
@@ -9,13 +11,15 @@ use super::requests::Requests;
 use crate::codec::{ListBody, ListPage, Request};
 use crate::front_end::KeyOrder;
 use crate::limits::MAX_LIST_PAGE_ENTRIES;
-use crate::{Op, ReplyFrame, Status};
+use crate::{ErrorCode, Op, ReplyFrame, Status};
 
 const MAX_PENDING_DELETIONS: usize = 128;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct FlushTask {
-    order: Option<KeyOrder>,
+    /// Never empty; the last one is being emptied. Only the first must exist.
+    databases: Vec<(KeyspaceId, Option<KeyOrder>)>,
+    share: Share,
     /// The keys of the page whose deletion has not started.
     keys: Vec<Vec<u8>>,
     key_bytes: usize,
@@ -27,8 +31,23 @@ pub(super) struct FlushTask {
 }
 
 impl FlushTask {
-    pub(super) fn new(order: Option<KeyOrder>) -> Self {
-        FlushTask { order, ..FlushTask::default() }
+    pub(super) fn new(databases: Vec<(KeyspaceId, Option<KeyOrder>)>, share: Share) -> Self {
+        FlushTask {
+            databases,
+            share,
+            keys: Vec::new(),
+            key_bytes: 0,
+            cursor: Vec::new(),
+            pending_deletions: 0,
+            writes: KeyWrites::default(),
+            error: None,
+        }
+    }
+
+    fn select_database(&self, requests: &mut Requests<'_>) -> Option<KeyOrder> {
+        let (keyspace, order) = *self.databases.last()?;
+        requests.keyspace = keyspace;
+        order
     }
 
     pub(super) fn collected_bytes(&self) -> usize {
@@ -36,6 +55,7 @@ impl FlushTask {
     }
 
     pub(super) fn request_page(&self, id: u64, requests: &mut Requests<'_>) {
+        self.select_database(requests);
         let cursor = &self.cursor;
         let list = ListBody { page_limit: MAX_LIST_PAGE_ENTRIES, credit: 1, prefix: &[], cursor };
         requests.send_request(id, &Request::List(list));
@@ -51,17 +71,24 @@ impl FlushTask {
     ) -> bool {
         let id = reply.header.request_id;
         self.writes.record_reply(reply);
-        if let Status::Error(code) = reply.header.status {
+        let has_next = self.databases.len() > 1;
+        let is_absent =
+            has_next && reply.header.status == Status::Error(ErrorCode::UnknownKeyspace);
+        if is_absent {
+            self.cursor.clear();
+        } else if let Status::Error(code) = reply.header.status {
             self.error.get_or_insert_with(|| format_error(code, reply.body));
         }
         if reply.header.op != Op::List.to_u8() {
             self.pending_deletions -= 1;
             self.delete_next_key(id, requests);
-        } else if self.error.is_none() {
+        } else if self.error.is_none() && !is_absent {
             self.add_page(reply.body);
             (id..).take(MAX_PENDING_DELETIONS).for_each(|id| self.delete_next_key(id, requests));
         }
-        if self.pending_deletions == 0 && self.error.is_none() && !self.cursor.is_empty() {
+        let has_more = has_next || !self.cursor.is_empty();
+        if self.pending_deletions == 0 && self.error.is_none() && has_more {
+            self.databases.pop_if(|_| self.cursor.is_empty());
             self.request_page(id - part as u64, requests);
             return false;
         }
@@ -71,7 +98,8 @@ impl FlushTask {
     fn add_page(&mut self, body: &[u8]) {
         match ListPage::decode(body) {
             Ok(page) => {
-                self.keys = page.entries().map(|entry| entry.key.to_vec()).collect();
+                let own = page.entries().filter(|entry| self.share.has_key(entry.key));
+                self.keys = own.map(|entry| entry.key.to_vec()).collect();
                 self.key_bytes = self.keys.iter().map(Vec::len).sum();
                 self.cursor = page.cursor().to_vec();
             }
@@ -83,7 +111,7 @@ impl FlushTask {
         if let Some(key) = self.keys.pop().filter(|_| self.error.is_none()) {
             self.pending_deletions += 1;
             self.key_bytes -= key.len();
-            match self.order {
+            match self.select_database(requests) {
                 Some(order) => requests.send_delete_if(id, &key, Condition::Always, order.w),
                 None => requests.send_delete(id, &key),
             }

@@ -38,6 +38,7 @@ impl Command<'_> {
             | Command::Conditional { key, .. }
             | Command::Batch { key, .. }
             | Command::Watch { key }
+            | Command::Rewrite { key, .. }
             | Command::Update { key, .. } => visit(key),
             Command::Script(script) => script.key.into_iter().for_each(visit),
             Command::Rename { from, to } => [*from, *to].into_iter().for_each(visit),
@@ -49,7 +50,7 @@ impl Command<'_> {
             | Command::CountKeys
             | Command::Keys(_)
             | Command::Select(_)
-            | Command::Flush
+            | Command::Flush { .. }
             | Command::Session => {}
         }
     }
@@ -62,9 +63,14 @@ impl Command<'_> {
                 | Command::CountKeys
                 | Command::Keys(_)
                 | Command::Select(_)
-                | Command::Flush
+                | Command::Flush { .. }
                 | Command::Watch { .. }
         )
+    }
+
+    /// Whether only the replica that decides can run the command.
+    pub(super) fn needs_runner(&self) -> bool {
+        matches!(self, Command::Script(_) | Command::Rewrite { .. })
     }
 
     /// Whether the command has no effect besides its reply.
@@ -72,14 +78,17 @@ impl Command<'_> {
         self.key_use() == KeyUse::Read
             && !matches!(
                 self,
-                Command::Flush | Command::Select(_) | Command::Watch { .. } | Command::Session
+                Command::Flush { .. }
+                    | Command::Select(_)
+                    | Command::Watch { .. }
+                    | Command::Session
             )
     }
 
     /// Whether sending the command twice leaves the same data as sending it once.
     pub(super) fn is_repeatable(&self) -> bool {
         match self {
-            Command::Conditional { .. } | Command::Rename { .. } => false,
+            Command::Conditional { .. } | Command::Rename { .. } | Command::Rewrite { .. } => false,
             Command::Put { context, .. } => context.is_empty(),
             Command::Script(script) => script.key.is_none(),
             _ => self.key_use() != KeyUse::Increment,
@@ -94,6 +103,7 @@ impl Command<'_> {
             Command::Conditional { .. }
             | Command::Batch { .. }
             | Command::Rename { .. }
+            | Command::Rewrite { .. }
             | Command::Script(_) => KeyUse::Update,
             Command::Typed { command, .. } => match &**command {
                 TypedCommand::Query(_) => KeyUse::Read,

@@ -1,7 +1,7 @@
 //! INFO: the figures of Valkey that have a meaning here, under its names.
 
 use super::command::Arguments;
-use super::view::NodeView;
+use super::view::{FindView, NodeView, Topic};
 
 /// The Redis version reported to clients, which choose their features by it.
 pub(super) const REDIS_VERSION: &str = "7.2.0";
@@ -10,30 +10,38 @@ const SECTIONS: [&str; 8] =
     ["Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "Cluster", "Keyspace"];
 
 /// Without a view the text has only what clients need to connect.
-pub(super) fn format_info(args: Arguments<'_>, view: Option<&NodeView>) -> String {
+pub(super) fn format_info(args: Arguments<'_>, find_view: FindView<'_>) -> String {
+    let view = find_view(Topic::Figures);
+    let view = view.as_deref();
+    let has_slots =
+        find_view(Topic::Shares).is_some_and(|it| it.serving.is_some() && !it.is_standalone);
     let is_named =
         |name: &str| args.iter_from(1).any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
     let has_all = args.len() == 1 || ["all", "default", "everything"].into_iter().any(is_named);
     let sections =
         SECTIONS.into_iter().filter(|name| has_all || is_named(name)).filter_map(|name| {
-            let parts = [format_constants(name), view.and_then(|view| format_figures(name, view))];
+            let parts = [
+                format_constants(name, has_slots),
+                view.and_then(|view| format_figures(name, view)),
+            ];
             let lines = parts.into_iter().flatten().reduce(|first, second| first + &second)?;
             Some(format!("# {name}\r\n{lines}"))
         });
     sections.collect::<Vec<_>>().join("\r\n")
 }
 
-fn format_constants(section: &str) -> Option<String> {
+fn format_constants(section: &str, has_slots: bool) -> Option<String> {
     Some(match section {
         "Server" => format!(
-            "redis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\ncoronet_version:{}\r\n",
+            "redis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\narch_bits:64\r\n\
+             coronet_version:{}\r\n",
             env!("CARGO_PKG_VERSION")
         ),
         // Clients wait until this is 0.
         "Persistence" => "loading:0\r\n".to_owned(),
         "Replication" => "role:master\r\nconnected_slaves:0\r\n".to_owned(),
-        // Any node serves any key, so no client has to follow slots.
-        "Cluster" => "cluster_enabled:0\r\n".to_owned(),
+        // Cluster clients check this before they can be told from others.
+        "Cluster" => format!("cluster_enabled:{}\r\n", u8::from(has_slots)),
         _ => return None,
     })
 }
@@ -42,7 +50,7 @@ fn format_figures(section: &str, view: &NodeView) -> Option<String> {
     let figures = &view.figures;
     let fields: &[(&str, u64)] = match section {
         "Server" => &[
-            ("tcp_port", view.me.address.port.into()),
+            ("tcp_port", view.port.into()),
             ("uptime_in_seconds", view.uptime_seconds),
             ("uptime_in_days", view.uptime_seconds / 86_400),
         ],

@@ -1,5 +1,6 @@
 //! KEYS, which collects its whole reply and so has limits.
 
+use super::cluster::Share;
 use super::errors::{describe_invalid_reply, format_error};
 use super::glob;
 use super::reply::Encoder;
@@ -12,9 +13,10 @@ use crate::{ReplyFrame, Status};
 const MAX_LISTED_KEYS: usize = 100_000;
 const MAX_LISTED_BYTES: usize = 16 << 20;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct KeysTask {
     pattern: Vec<u8>,
+    share: Share,
     keys: Vec<Vec<u8>>,
     listed_keys: usize,
     listed_bytes: usize,
@@ -22,8 +24,8 @@ pub(super) struct KeysTask {
 }
 
 impl KeysTask {
-    pub(super) fn new(pattern: Vec<u8>) -> Self {
-        KeysTask { pattern, ..KeysTask::default() }
+    pub(super) fn new(pattern: Vec<u8>, share: Share) -> Self {
+        KeysTask { pattern, share, keys: Vec::new(), listed_keys: 0, listed_bytes: 0, error: None }
     }
 
     pub(super) fn collected_bytes(&self) -> usize {
@@ -65,7 +67,7 @@ impl KeysTask {
                      {MAX_LISTED_BYTES} bytes: use SCAN"
                 ));
             }
-            if glob::is_match(&self.pattern, entry.key) {
+            if glob::is_match(&self.pattern, entry.key) && self.share.has_key(entry.key) {
                 self.keys.push(entry.key.to_vec());
             }
         }

@@ -11,6 +11,7 @@ mod command;
 mod data_types;
 mod empty_key;
 pub(super) mod errors;
+mod exec;
 mod explain;
 mod flush;
 mod footprint;
@@ -22,9 +23,11 @@ mod keys;
 mod login;
 mod mutate;
 mod parse;
+mod refusals;
 mod rename;
 mod reply;
 mod requests;
+mod sample;
 mod scan;
 pub mod script;
 mod select;
@@ -38,7 +41,9 @@ mod update;
 pub mod view;
 mod watch;
 
-use coronet_ring::{KeyspaceId, key_hash};
+use std::collections::BTreeMap;
+
+use coronet_ring::KeyspaceId;
 
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
 use super::{
@@ -49,18 +54,18 @@ use command::{Arguments, Command};
 use errors::format_error;
 use explain::Explanations;
 use footprint::KeyHashes;
-use key_by_key::Part;
 use login::{Admission, RespLogin};
 use mutate::BatchQueue;
 use parse::{CommandLimits, CommandParser, describe_malformed};
+use refusals::RefusalLog;
 use reply::Encoder;
 use requests::Requests;
 use script::NodeScripts;
 pub use select::{find_database, is_database};
 use session::Session;
+use table::OTHER_COMMAND;
 use task::Task;
-use transaction::QUEUED;
-use view::{CommandCounts, FindView};
+use view::{CommandCounts, FindView, Refusals};
 use watch::Watch;
 
 /// Each command reserves this many consecutive request ids.
@@ -101,11 +106,17 @@ pub(super) struct RespConnection {
     pub(super) is_held: bool,
     /// Since the node has last taken them.
     pub(super) counts: CommandCounts,
+    refusals: RefusalLog,
+    /// Of the command that is being read.
+    name: &'static str,
+    /// The client has dialed the address that CLUSTER names.
+    pub(super) is_cluster_client: bool,
 }
 
 #[derive(Debug)]
 struct PendingCommand {
     task: Task,
+    name: &'static str,
     is_resp3: bool,
     keyspace: KeyspaceId,
     /// The command's entries in [`KeysInUse`], removed when it completes.
@@ -117,6 +128,7 @@ impl PendingCommand {
     fn login() -> Self {
         PendingCommand {
             task: Task::Login,
+            name: "AUTH",
             is_resp3: false,
             keyspace: KeyspaceId::DEFAULT,
             key_hashes: KeyHashes::default(),
@@ -149,11 +161,18 @@ impl RespConnection {
             is_closed: false,
             is_held: false,
             counts: CommandCounts::default(),
+            refusals: RefusalLog::default(),
+            name: OTHER_COMMAND,
+            is_cluster_client: false,
         }
     }
 
     pub(super) fn require_login(&mut self, has_certificate: bool) {
         self.session.login = Some(RespLogin::new(has_certificate));
+    }
+
+    pub(super) fn take_refusals(&mut self) -> BTreeMap<&'static str, Refusals> {
+        std::mem::take(&mut self.refusals.0)
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -201,6 +220,7 @@ impl RespConnection {
             Ok(Some(length)) => length,
             Ok(None) => return ReadOutcome::Incomplete,
             Err(error) => {
+                self.name = OTHER_COMMAND;
                 self.refuse_command(&error, output);
                 self.is_closed = true;
                 return ReadOutcome::Bytes(input.len());
@@ -241,6 +261,7 @@ impl RespConnection {
             match (args.read_keyword(0).as_str(), args.len()) {
                 ("EXEC", 1) => return self.execute_transaction(node, frames, output),
                 ("MULTI" | "DISCARD" | "RESET", 1) | ("QUIT", _) => {}
+                _ if self.try_redirect(args, node, output) => return true,
                 _ => {
                     self.queue_command(args, node.context.now / 1000, output);
                     return true;
@@ -266,84 +287,21 @@ impl RespConnection {
                 }
             }
         }
-        self.run_command(args, node, frames, output)
+        self.try_redirect(args, node, output) || self.run_command(args, node, frames, output)
     }
 
-    fn queue_command(&mut self, args: Arguments<'_>, now: u64, output: &mut Vec<u8>) {
-        let command = command::decode(args, now).ok();
-        let sizes = command.iter().try_for_each(|command| self.check_sizes(command));
-        let Some(transaction) = &mut self.session.transaction else { return };
-        let max_bytes = self.command_limits.command;
-        match sizes.and_then(|()| transaction.queue_command(args, command.as_ref(), max_bytes)) {
-            Ok(()) => self.queue.push_reply(output, |out| out.extend_from_slice(QUEUED)),
-            Err(error) => {
-                transaction.abort();
-                self.refuse_command(&error, output);
-            }
-        }
-    }
-
-    /// EXEC. Returns false while it waits; it is then read again after the next reply.
-    fn execute_transaction(
+    #[inline]
+    fn try_redirect(
         &mut self,
+        args: Arguments<'_>,
         node: &NodeState<'_>,
-        frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
     ) -> bool {
-        let Some(mut transaction) = self.session.transaction.take() else { return true };
-        if let Some(key) = transaction.find_batch_key() {
-            if self.keys.has_conflict(key_hash(key), KeyUse::Update, false) {
-                self.session.transaction = Some(transaction);
-                return false;
-            }
-            match transaction.build_batch(&mut self.session, node).map(Box::new) {
-                Ok(batch) => {
-                    let (id, is_next) = (self.queue.next_id(), self.queue.is_empty());
-                    let command = Command::Batch { key, batch };
-                    let is_started = self.start_command(command, false, node, frames, output);
-                    if is_next
-                        && transaction.has_only_confirmations(output)
-                        && let Some(PendingCommand { task: Task::Batch(batch), .. }) =
-                            self.queue.get_mut(id)
-                    {
-                        batch.confirmations.append(output);
-                    }
-                    return is_started;
-                }
-                Err(error) => self.refuse_command(&error, output),
-            }
-            return true;
-        }
-        let max_value = self.limits.max_value as usize;
-        let now = node.context.now / 1000;
-        let run = match transaction.run_key_by_key(self.transactions, max_value, now) {
-            Ok(run) => run,
-            Err(error) => {
-                self.refuse_command(&error, output);
-                return true;
-            }
-        };
-        while self.queue.is_empty() {
-            let mut reply = Vec::new();
-            let is_started = match run.start_part(now, self.session.is_resp3) {
-                Some(Part::Command(args)) => self.run_command(args, node, frames, &mut reply),
-                Some(Part::Key(command)) => {
-                    self.start_command(command, false, node, frames, &mut reply)
-                }
-                None => {
-                    let is_resp3 = self.session.is_resp3;
-                    self.queue
-                        .push_reply(output, |out| run.write_reply(&mut Encoder { out, is_resp3 }));
-                    return true;
-                }
-            };
-            debug_assert!(is_started, "a command waits although none is pending");
-            if self.queue.is_empty() {
-                run.finish_part(vec![reply]);
-            }
-        }
-        self.session.transaction = Some(transaction);
-        false
+        let error = self.is_cluster_client.then(|| cluster::find_redirection(args, node.find_view));
+        let Some(Some(error)) = error else { return false };
+        self.session.transaction.iter_mut().for_each(|it| it.abort());
+        self.refuse_command(&error, output);
+        true
     }
 
     /// Decodes an admitted command and starts it; false if it must wait.
@@ -356,7 +314,11 @@ impl RespConnection {
         output: &mut Vec<u8>,
     ) -> bool {
         let (args, is_explained) = explain::strip_prefix(args);
-        let command = match command::decode(args, node.context.now / 1000) {
+        let name = command::find_name(args);
+        self.name =
+            name.as_ref().copied().unwrap_or_else(|_| table::find_label(&args.read_keyword(0)));
+        let now = node.context.now / 1000;
+        let command = match name.and_then(|name| command::decode_named(name, args, now)) {
             Ok(Command::Session) if is_explained => {
                 self.refuse_command(
                     "ERR CORONET.EXPLAIN takes a command that reads or writes keys",
@@ -365,9 +327,11 @@ impl RespConnection {
                 return true;
             }
             Ok(Command::Session) => {
-                let session = &mut self.session;
-                self.queue
-                    .push_reply(output, |out| session.execute_command(args, node.find_view, out));
+                self.queue.push_reply(output, |out| {
+                    self.refusals.observe(self.name, out, |out| {
+                        self.session.execute_command(args, node, out)
+                    });
+                });
                 self.is_closed = self.session.has_quit;
                 return true;
             }
@@ -396,7 +360,7 @@ impl RespConnection {
         if is_barrier && !self.queue.is_empty() {
             return false;
         }
-        if matches!(command, Command::Script(_)) && self.queue.len() >= MAX_PIPELINED_SCRIPTS {
+        if command.needs_runner() && self.queue.len() >= MAX_PIPELINED_SCRIPTS {
             return false;
         }
         if let Err(error) = self.check_sizes(&command) {
@@ -419,7 +383,7 @@ impl RespConnection {
         let task = match self.start_task(command, is_explained, node, frames) {
             Ok(task) => task,
             Err(reply) => {
-                self.queue.push_reply(output, |out| out.extend(reply));
+                self.push_reply(output, |out| out.extend(reply));
                 return true;
             }
         };
@@ -428,6 +392,7 @@ impl RespConnection {
         self.has_barrier = is_barrier;
         self.queue.push(PendingCommand {
             task,
+            name: self.name,
             keyspace: self.session.keyspace,
             is_resp3: self.session.is_resp3,
             key_hashes,
@@ -462,7 +427,11 @@ impl RespConnection {
 
     fn refuse_command(&mut self, text: &str, output: &mut Vec<u8>) {
         let is_resp3 = self.session.is_resp3;
-        self.queue.push_reply(output, |out| Encoder { out, is_resp3 }.write_error(text));
+        self.push_reply(output, |out| Encoder { out, is_resp3 }.write_error(text));
+    }
+
+    fn push_reply(&mut self, output: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
+        self.queue.push_reply(output, |out| self.refusals.observe(self.name, out, encode));
     }
 
     pub(super) fn on_reply(
@@ -517,13 +486,18 @@ impl RespConnection {
             self.queue.finish(
                 entry,
                 output,
-                |PendingCommand { task, is_resp3, explanations, .. }, out| {
+                |PendingCommand { task, name, is_resp3, explanations, .. }, out| {
                     if let Some(run) = run {
-                        return run.finish_part(task.list_replies(reply, now / 1000, is_resp3));
+                        let replies = task.list_replies(reply, now / 1000, is_resp3);
+                        replies.iter().for_each(|it| self.refusals.record_reply(name, it));
+                        return run.finish_part(replies);
                     }
-                    let mut encoder = Encoder { out, is_resp3 };
-                    explanations.iter().for_each(|all| all.start_reply(&mut encoder));
-                    task.write_reply(reply, now / 1000, &mut encoder);
+                    explanations
+                        .iter()
+                        .for_each(|all| all.start_reply(&mut Encoder { out, is_resp3 }));
+                    self.refusals.observe(name, out, |out| {
+                        task.write_reply(reply, now / 1000, &mut Encoder { out, is_resp3 });
+                    });
                 },
             );
         }
@@ -554,6 +528,7 @@ impl RespConnection {
     }
 
     pub(super) fn refuse_pipeline(&mut self, reason: &str, output: &mut Vec<u8>) {
+        self.name = OTHER_COMMAND;
         self.refuse_command(&format!("UNSUPPORTED ERR {reason}"), output);
         self.is_closed = true;
     }

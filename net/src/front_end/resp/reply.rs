@@ -64,6 +64,13 @@ impl Encoder<'_> {
         }
     }
 
+    /// The reply to TIME. `micros`: since the Unix epoch.
+    pub(super) fn write_time(&mut self, micros: u64) {
+        self.write_array(2);
+        self.write_bulk((micros / 1_000_000).to_string().as_bytes());
+        self.write_bulk((micros % 1_000_000).to_string().as_bytes());
+    }
+
     /// Starts an array; the caller appends `len` values.
     pub(super) fn write_array(&mut self, len: usize) {
         let _ = write!(self.out, "*{len}\r\n");

@@ -6,12 +6,16 @@
 //! hash. Either way a key that exists during the whole scan is returned, and the node stores no
 //! state.
 //!
+//! The cursor of a cluster client also has the [`Share`] with which its scan has begun.
+//!
 //! A listing has no types, so SCAN with TYPE then reads each key of its reply.
 
 use std::collections::BTreeMap;
 
+use coronet_ring::placement::table::MAX_NODES;
 use coronet_ring::{PartitionId, key_hash};
 
+use super::cluster::Share;
 use super::command::ScanOptions;
 use super::data_types::describe_type;
 use super::errors::{describe_invalid_reply, format_error};
@@ -27,6 +31,10 @@ const MAX_REPLY_KEYS: usize = 10_000;
 const MAX_PAGE_KEYS: u32 = 10_000;
 const MAX_PENDING_READS: usize = 64;
 const SLICES_PER_PARTITION: u16 = 256;
+/// The position has the lowest 31 bits of a cursor. Those of a share keep it below 2^53, which
+/// JavaScript can hold, for up to 512 nodes.
+const INDEX_SHIFT: u32 = 31;
+const COUNT_SHIFT: u32 = 44;
 /// DBSIZE counts up to this number and estimates the rest.
 const MAX_COUNTED_KEYS: u64 = 100_000;
 
@@ -79,6 +87,7 @@ struct ListedKey {
 #[derive(Debug)]
 pub(super) struct Scan {
     partitions: u32,
+    share: Share,
     start: Position,
     pattern: Vec<u8>,
     /// The reply ends with the first partition that reaches this number of keys.
@@ -96,12 +105,17 @@ pub(super) struct Scan {
 
 impl Scan {
     /// `None` if the cursor is invalid.
-    pub(super) fn new(options: ScanOptions, partitions: u32) -> Option<Self> {
+    pub(super) fn new(options: ScanOptions, partitions: u32, share: Share) -> Option<Self> {
         let ScanOptions { cursor, pattern, count, type_name, .. } = options;
-        let start = Position::from_cursor(cursor, partitions)?;
+        let start = Position::from_cursor(cursor % (1 << INDEX_SHIFT), partitions)?;
+        let index = (cursor % (1 << COUNT_SHIFT)) as usize >> INDEX_SHIFT;
+        let begun = Share { index, count: (cursor >> COUNT_SHIFT) as usize + 1 };
+        let share = Some(if cursor == 0 { share } else { begun })
+            .filter(|it| it.index < it.count && it.count <= MAX_NODES)?;
         let count = count as usize;
         Some(Scan {
             partitions,
+            share,
             start,
             pattern,
             count,
@@ -197,7 +211,9 @@ impl Scan {
         for entry in page.entries() {
             let hash = key_hash(entry.key);
             if self.start.has_hash(hash) {
-                let key = glob::is_match(&self.pattern, entry.key).then(|| entry.key.to_vec());
+                let is_wanted =
+                    glob::is_match(&self.pattern, entry.key) && self.share.has_key(entry.key);
+                let key = is_wanted.then(|| entry.key.to_vec());
                 let partition = compute_partition(hash, self.partitions);
                 self.keys.push(ListedKey { partition, hash, key });
             }
@@ -244,7 +260,11 @@ impl Scan {
         if let Some(error) = &self.error {
             return encoder.write_error(error);
         }
-        let cursor = self.next.map_or(0, |next| next.to_cursor(self.partitions));
+        let mut cursor = self.next.map_or(0, |next| next.to_cursor(self.partitions));
+        if cursor != 0 {
+            cursor |=
+                (self.share.index << INDEX_SHIFT | (self.share.count - 1) << COUNT_SHIFT) as u64;
+        }
         encoder.write_array(2);
         encoder.write_bulk(cursor.to_string().as_bytes());
         encoder.write_array(self.keys.iter().filter(|key| key.key.is_some()).count());
@@ -261,12 +281,14 @@ fn compute_partition(hash: u64, partitions: u32) -> u32 {
 #[derive(Debug)]
 pub(super) struct KeyCount {
     partitions: u32,
+    share: Share,
+    listed: u64,
     counted: u64,
 }
 
 impl KeyCount {
-    pub(super) fn new(partitions: u32) -> Self {
-        KeyCount { partitions, counted: 0 }
+    pub(super) fn new(partitions: u32, share: Share) -> Self {
+        KeyCount { partitions, share, listed: 0, counted: 0 }
     }
 
     pub(super) fn request_page(&self, id: u64, cursor: &[u8], requests: &mut Requests<'_>) {
@@ -281,13 +303,14 @@ impl KeyCount {
         page: &ListPage<'_>,
         requests: &mut Requests<'_>,
     ) -> bool {
-        self.counted += page.len() as u64;
+        self.listed += page.len() as u64;
+        self.counted += page.entries().filter(|it| self.share.has_key(it.key)).count() as u64;
         let next = Cursor::decode(page.cursor(), requests.keyspace, &[], self.partitions);
         let reached = next.map_or(self.partitions, |cursor| u32::from(cursor.partition.0));
         if reached >= self.partitions {
             return true;
         }
-        if self.counted >= MAX_COUNTED_KEYS && reached > 0 {
+        if self.listed >= MAX_COUNTED_KEYS && reached > 0 {
             self.counted = self.counted * u64::from(self.partitions) / u64::from(reached);
             return true;
         }

@@ -29,6 +29,12 @@ pub fn find_database(keyspace: &str) -> Option<i64> {
     digits.parse().ok().filter(|number| (1..DATABASES).contains(number))
 }
 
+/// The keyspaces of all databases, whether or not they exist; the default one first.
+pub(super) fn list_databases() -> impl Iterator<Item = KeyspaceId> {
+    std::iter::once(KeyspaceId::DEFAULT)
+        .chain((1..DATABASES).map(|it| SelectTask::new(it).keyspace()))
+}
+
 #[derive(Debug)]
 pub(super) struct SelectTask {
     name: String,

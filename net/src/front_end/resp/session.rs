@@ -6,11 +6,10 @@ use super::command::Arguments;
 use super::info::{REDIS_VERSION, format_info};
 use super::login::RespLogin;
 use super::reply::Encoder;
-use super::table::{COMMANDS, CommandSpec};
+use super::table::{COMMANDS, CommandSpec, describe_refusal};
 use super::transaction::Transaction;
-use super::view::{FindView, Topic};
 use super::watch::Watch;
-use super::{cluster, glob};
+use super::{NodeState, cluster, glob};
 
 const MAX_NAME_BYTES: usize = 255;
 
@@ -40,7 +39,7 @@ impl Session {
     pub(super) fn execute_command(
         &mut self,
         args: Arguments<'_>,
-        find_view: FindView<'_>,
+        node: &NodeState<'_>,
         out: &mut Vec<u8>,
     ) {
         if args.read_keyword(0) == "HELLO" {
@@ -90,9 +89,12 @@ impl Session {
                 *self = Session { login: self.login.take(), ..Session::new(self.client_id) };
                 self.new_encoder(out).write_simple("RESET");
             }
-            ("INFO", _) => encoder
-                .write_bulk(format_info(args, find_view(Topic::Figures).as_deref()).as_bytes()),
-            ("CLUSTER", _) => cluster::write_reply(args, find_view, &mut encoder),
+            ("INFO", _) => encoder.write_bulk(format_info(args, node.find_view).as_bytes()),
+            ("CLUSTER", _) => cluster::write_reply(args, node.find_view, &mut encoder),
+            ("TIME", _) => encoder.write_time(node.context.now),
+            // There are none to delete.
+            ("FUNCTION", "FLUSH") => encoder.write_simple("OK"),
+            ("FUNCTION", _) => encoder.write_error(&describe_refusal("FUNCTION")),
             ("READONLY" | "READWRITE", _) => encoder.write_simple("OK"),
             ("CONFIG", "GET") => write_config(&mut encoder, args),
             ("CONFIG", _) => {

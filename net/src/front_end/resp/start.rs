@@ -1,8 +1,10 @@
 //! Turns a decoded command into its task and its first requests.
 
 use coronet_ring::consensus::Condition;
+use coronet_ring::key_hash;
 
 use super::atomic::AtomicWrite;
+use super::cluster::Share;
 use super::command::{Command, ManyKeys};
 use super::data_types::TypedCommand;
 use super::empty_key::encode_miss;
@@ -11,11 +13,12 @@ use super::keys::KeysTask;
 use super::rename::RenameTask;
 use super::requests::{Requests, WriteOptions};
 use super::scan::{KeyCount, Scan};
-use super::script::Caller;
-use super::select::SelectTask;
+use super::script::{Caller, ScriptCommand};
+use super::select::{SelectTask, list_databases};
 use super::sets::CombineTask;
 use super::task::{ManyTask, Task};
 use super::update::UpdateTask;
+use super::view::Topic;
 use super::{MAX_COMMAND_REQUESTS, NodeState, RespConnection};
 use crate::Quorum;
 use crate::codec::PutBody;
@@ -24,11 +27,22 @@ impl RespConnection {
     /// Appends the first requests of a command. The error is the encoded reply of one that has none.
     pub(super) fn start_task(
         &mut self,
-        command: Command<'_>,
+        mut command: Command<'_>,
         is_explained: bool,
         node: &NodeState<'_>,
         frames: &mut Vec<u8>,
     ) -> Result<Task, Vec<u8>> {
+        command.set_seed(|| key_hash(&self.tokens.next()));
+        let caller = || Caller {
+            scripts: node.scripts,
+            is_resp3: self.session.is_resp3,
+            max_bytes: self.limits.max_value as usize,
+        };
+        // The error is the reply of a node without a share.
+        let find_share = |empty: &[u8]| {
+            let view = self.is_cluster_client.then(|| (node.find_view)(Topic::Shares)).flatten();
+            view.map_or(Some(Share::WHOLE), |it| Share::of(&it)).ok_or_else(|| empty.to_vec())
+        };
         let mut requests = Requests {
             frames,
             tokens: &mut self.tokens,
@@ -100,12 +114,19 @@ impl RespConnection {
                 Task::Watch(key.into())
             }
             Command::Keys(pattern) => {
-                let keys = KeysTask::new(pattern);
+                let keys = KeysTask::new(pattern, find_share(b"*0\r\n")?);
                 keys.request_page(first_id, &[], &mut requests);
                 Task::Keys(Box::new(keys))
             }
-            Command::Flush => {
-                let flush = FlushTask::new(find_order());
+            Command::Flush { has_all_databases } => {
+                let keyspaces = if has_all_databases {
+                    list_databases().collect()
+                } else {
+                    vec![requests.keyspace]
+                };
+                let databases =
+                    keyspaces.into_iter().map(|it| (it, (node.find_order)(it))).collect();
+                let flush = FlushTask::new(databases, find_share(b"+OK\r\n")?);
                 flush.request_page(first_id, &mut requests);
                 Task::Flush(Box::new(flush))
             }
@@ -147,22 +168,22 @@ impl RespConnection {
                 Task::Many(Box::new(ManyTask::write(writes.len())))
             }
             Command::Scan(options) => {
-                let scan = Scan::new(options, self.partitions).ok_or(b"-ERR invalid cursor\r\n")?;
+                let is_first = options.cursor == 0;
+                let share =
+                    if is_first { find_share(b"*2\r\n$1\r\n0\r\n*0\r\n")? } else { Share::WHOLE };
+                let scan =
+                    Scan::new(options, self.partitions, share).ok_or(b"-ERR invalid cursor\r\n")?;
                 scan.request_first_page(first_id, &mut requests);
                 Task::Scan(Box::new(scan))
             }
             Command::CountKeys => {
-                let count = KeyCount::new(self.partitions);
+                let count = KeyCount::new(self.partitions, find_share(b":0\r\n")?);
                 count.request_page(first_id, &[], &mut requests);
                 Task::CountKeys(count)
             }
-            Command::Script(script) => {
-                let caller = Caller {
-                    scripts: node.scripts,
-                    is_resp3: self.session.is_resp3,
-                    max_bytes: self.limits.max_value as usize,
-                };
-                script.start(first_id, &caller, &mut requests)?
+            Command::Script(script) => script.start(first_id, &caller(), &mut requests)?,
+            Command::Rewrite { key, words, .. } => {
+                ScriptCommand::from_words(key, words).start(first_id, &caller(), &mut requests)?
             }
             Command::Session => return Err(b"-FAILED ERR no request: report this bug\r\n".into()),
         };

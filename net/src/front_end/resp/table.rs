@@ -106,8 +106,13 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     define_command("SUNION", -2, false, ALL_KEYS),
     define_command("SDIFF", -2, false, ALL_KEYS),
     define_command("MEMORY", -2, false, SUBCOMMAND_KEY),
+    define_command("APPEND", 3, true, ONE_KEY),
+    define_command("GETRANGE", 4, false, ONE_KEY),
+    define_command("SPOP", -2, true, ONE_KEY),
+    define_command("SRANDMEMBER", -2, false, ONE_KEY),
     define_command("KEYS", 2, false, NO_KEYS),
     define_command("FLUSHDB", -1, true, NO_KEYS),
+    define_command("FLUSHALL", -1, true, NO_KEYS),
     define_command("SCAN", -2, false, NO_KEYS),
     define_command("DBSIZE", 1, false, NO_KEYS),
     define_command("CORONET.GET", -2, false, ONE_KEY),
@@ -119,6 +124,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     define_command("COMMAND", -1, false, NO_KEYS),
     define_command("CONFIG", -2, false, NO_KEYS),
     define_command("ECHO", 2, false, NO_KEYS),
+    define_command("FUNCTION", -2, false, NO_KEYS),
     define_command("HELLO", -1, false, NO_KEYS),
     define_command("INFO", -1, false, NO_KEYS),
     define_command("QUIT", -1, false, NO_KEYS),
@@ -126,14 +132,14 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     define_command("READWRITE", 1, false, NO_KEYS),
     define_command("RESET", 1, false, NO_KEYS),
     define_command("SELECT", 2, false, NO_KEYS),
+    define_command("TIME", 1, false, NO_KEYS),
 ];
 
 /// Names, separated by spaces, and the reason.
 const REFUSED_COMMANDS: &[(&str, &str)] = &[
     (
-        "INCRBYFLOAT HINCRBYFLOAT APPEND SETRANGE SETBIT",
-        "two replicas could do it at the same time, and one result would be lost; read the key, \
-         then use SET with IFEQ, or CORONET.PUT with the context",
+        "INCRBYFLOAT HINCRBYFLOAT SETRANGE SETBIT",
+        "use a script; or read the key, then use SET with IFEQ, or CORONET.PUT with the context",
     ),
     (
         "MSETNX RENAMENX COPY MOVE SMOVE SWAPDB",
@@ -158,8 +164,28 @@ const REFUSED_COMMANDS: &[(&str, &str)] = &[
         "there are no sorted sets; use a hash of scores, and sort in the client",
     ),
     ("RANDOMKEY", "it would take too long in a large database; use SCAN"),
-    ("FLUSHALL", "other applications may have keyspaces here; use FLUSHDB"),
 ];
+
+/// The other commands of Valkey. Their error says "unknown command", after which libraries do without one.
+const UNKNOWN_COMMANDS: &str = "ACL BGREWRITEAOF BGSAVE BITCOUNT BITFIELD BITFIELD_RO BITOP BITPOS BZMPOP \
+    COMMANDLOG DEBUG DUMP FAILOVER GEOADD GEODIST GEOHASH GEOPOS GEORADIUS GEORADIUSBYMEMBER GEOSEARCH \
+    GEOSEARCHSTORE GETBIT HEXPIRE HEXPIREAT HEXPIRETIME HGETDEL HGETEX HPERSIST HPEXPIRE HPEXPIREAT \
+    HPEXPIRETIME HPTTL HRANDFIELD HSETEX HTTL LASTSAVE LATENCY LCS MIGRATE MODULE MSETEX OBJECT PFADD \
+    PFCOUNT PFMERGE PSYNC REPLCONF REPLICAOF RESTORE ROLE SAVE SDIFFSTORE SHUTDOWN SINTERCARD SINTERSTORE \
+    SLAVEOF SLOWLOG SORT SORT_RO SUBSTR SUNIONSTORE SYNC WAIT WAITAOF XACK XAUTOCLAIM XCLAIM XDEL XINFO \
+    XPENDING XREVRANGE XSETID XTRIM ZDIFF ZDIFFSTORE ZINTER ZINTERCARD ZLEXCOUNT ZMPOP ZRANDMEMBER \
+    ZRANGESTORE ZREMRANGEBYLEX ZREVRANGEBYLEX ZUNION";
+
+/// Counts the refusals of all commands that no table names.
+pub(super) const OTHER_COMMAND: &str = "other";
+
+/// One of a bounded number of names.
+pub(super) fn find_label(name: &str) -> &'static str {
+    let lists = REFUSED_COMMANDS.iter().map(|(names, _)| *names).chain([UNKNOWN_COMMANDS]);
+    let refused = lists.flat_map(|names| names.split(' '));
+    let mut all = COMMANDS.iter().map(|spec| spec.name).chain(refused);
+    all.find(|known| *known == name).unwrap_or(OTHER_COMMAND)
+}
 
 /// The error reply to an unsupported or unknown command.
 pub(super) fn describe_refusal(name: &str) -> String {

@@ -453,7 +453,7 @@ fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut E
         (ReadReply::ExpiryTime(unit), newest) => {
             write_expiry(newest.map(|it| it.expiry), 0, unit, encoder)
         }
-        (ReadReply::Size(_) | ReadReply::Presence, _) => {
+        (ReadReply::Size(_) | ReadReply::Presence | ReadReply::Range(..), _) => {
             write_property(reply, &start_draft(found), now, encoder)
         }
         (ReadReply::Siblings, _) => {

@@ -1,10 +1,12 @@
-//! MULTI and EXEC. A transaction on one key becomes one atomic command. Any other runs
-//! [key by key](super::key_by_key).
+//! MULTI and EXEC. A transaction on one key becomes one atomic command: a batch, or with a script the
+//! steps that the deciding replica runs. Any other runs [key by key](super::key_by_key).
 
 use std::ops::Range;
 
 use coronet_ring::KeyspaceId;
-use coronet_ring::consensus::{Action, Batch, Condition, ConditionalWrite};
+use coronet_ring::consensus::{
+    Action, Batch, Condition, ConditionalWrite, ScriptAccess, ScriptCall, ScriptForm,
+};
 
 use super::NodeState;
 use super::atomic::{AtomicStep, AtomicWrite, BatchTask, WriteReply};
@@ -12,6 +14,7 @@ use super::command::{self, Arguments, Command, ManyKeys, ReadReply};
 use super::data_types::TypedCommand;
 use super::key_by_key::KeyByKey;
 use super::reply::Encoder;
+use super::script::Caller;
 use super::session::Session;
 use super::watch::{Watch, WatchedKey};
 use crate::front_end::Transactions;
@@ -20,9 +23,11 @@ use crate::front_end::Transactions;
 /// proportion to their length.
 pub(super) const REFUSED_COMMANDS: [&str; 9] =
     ["AUTH", "HELLO", "SELECT", "WATCH", "COMMAND", "CLUSTER", "CORONET.EXPLAIN", "HSCAN", "SSCAN"];
+/// For a transaction that needs a runner, which cannot be paused.
+const MAX_STEPS: usize = 1024;
 pub(super) const QUEUED: &[u8] = b"+QUEUED\r\n";
 /// The exact text of Redis, because clients may match on it.
-const ABORT_ERROR: &str = "EXECABORT Transaction discarded because of previous errors.";
+pub(super) const ABORT_ERROR: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_ERROR: &str =
     "EXECABORT WATCH has failed, or it and the transaction name several keys: use one key";
 
@@ -64,6 +69,9 @@ pub(super) struct Transaction {
     bytes: usize,
     /// Its only command is a script, which is atomic by itself.
     is_lone_script: bool,
+    needs_runner: bool,
+    /// The script, while all commands call the same one: such calls are independent.
+    only_script: Option<Vec<u8>>,
     /// The first command that must not be applied twice.
     unrepeatable: Option<&'static str>,
     watched: Option<Box<WatchedKey>>,
@@ -87,6 +95,14 @@ impl Transaction {
             Scope::OneKey(key) if !self.is_lone_script => Some(key),
             _ => None,
         }
+    }
+
+    pub(super) fn needs_runner(&self) -> bool {
+        self.needs_runner
+    }
+
+    pub(super) fn watched(&self) -> Option<&WatchedKey> {
+        self.watched.as_deref()
     }
 
     /// Whether the unsent replies are those to MULTI and to the queued commands, and no others.
@@ -134,6 +150,13 @@ impl Transaction {
         self.is_lone_script = matches!(command, Some(Command::Script(_)))
             && self.commands.is_empty()
             && self.watched.is_none();
+        self.needs_runner |= command.is_some_and(Command::needs_runner);
+        let source =
+            if let Some(Command::Script(script)) = command { script.find_source() } else { None };
+        match self.commands.is_empty() {
+            true => self.only_script = source.map(<[u8]>::to_vec),
+            false => _ = self.only_script.take_if(|only| Some(&only[..]) != source),
+        }
         self.unrepeatable =
             self.unrepeatable.or(command.filter(|it| !it.is_repeatable()).map(|_| name));
         match command {
@@ -177,6 +200,7 @@ impl Transaction {
                         resp.transactions is \"atomic\": send the commands without MULTI"
                     .to_owned())
             }
+            (Transactions::Repeatable, Some(_)) if self.only_script.is_some() => Ok(()),
             (Transactions::Repeatable, Some(name)) => Err(format!(
                 "EXECABORT a transaction on several keys can stop halfway, so it may have no \
                  increment, condition, script or rename, such as its {name}: send the commands \
@@ -199,27 +223,80 @@ impl Transaction {
         node: &NodeState<'_>,
     ) -> Result<BatchTask, String> {
         let now = node.context.now / 1000;
-        if self.commands.len() > Batch::MAX_STEPS {
-            return Err(format!(
-                "EXECABORT the transaction has {} commands, the limit for one key is {}: split it",
-                self.commands.len(),
-                Batch::MAX_STEPS
-            ));
-        }
-        let steps = self.commands.iter().map(QueuedCommand::arguments).map(|args| {
+        self.check_length(Batch::MAX_STEPS)?;
+        let commands = self.commands.iter().map(QueuedCommand::arguments);
+        let steps = commands.zip(0..).map(|(args, at)| {
             let mut out = Vec::new();
             match command::decode(args, now) {
-                Ok(Command::Session) => session.execute_command(args, node.find_view, &mut out),
-                Ok(command) => return to_atomic_step(command).ok_or_else(|| args.read_keyword(0)),
+                Ok(Command::Session) => session.execute_command(args, node, &mut out),
+                Ok(mut command) => {
+                    command.set_seed(|| node.context.now << 14 | at);
+                    return to_atomic_step(command).ok_or_else(|| describe_exclusion(args));
+                }
                 Err(text) => Encoder { out: &mut out, is_resp3: false }.write_error(&text),
             }
             Ok(AtomicStep::Known(out))
         });
-        let steps = steps.collect::<Result<_, _>>().map_err(|name| {
-            format!("EXECABORT this {name} cannot be part of an atomic write: send it outside")
-        })?;
+        let steps = steps.collect::<Result<_, _>>()?;
         Ok(BatchTask::from_transaction(steps, self.watched.clone(), now))
     }
+
+    /// For a transaction on one key that needs a runner. Returns an encoded call for each command.
+    pub(super) fn build_steps(
+        &self,
+        session: &mut Session,
+        node: &NodeState<'_>,
+        caller: &Caller<'_>,
+    ) -> Result<Vec<Vec<u8>>, String> {
+        self.check_length(MAX_STEPS)?;
+        let (key, keyspace, is_resp3) = (self.find_batch_key(), session.keyspace, session.is_resp3);
+        let decode = |args| command::decode(args, node.context.now / 1000);
+        let commands = self.commands.iter().map(QueuedCommand::arguments);
+        // The node leaves the rights of a call with Lua to the front end.
+        let has_lua = commands.clone().any(|args| matches!(decode(args), Ok(Command::Script(_))));
+        let can_write = !has_lua || (node.scripts.authorize)(keyspace, key)?;
+        let access = if can_write { ScriptAccess::Write } else { ScriptAccess::ReadByRights };
+        let encode = |form, source: &[u8], arguments| {
+            ScriptCall { access, form, is_resp3, key, source, arguments }.encode()
+        };
+        let steps = commands.map(|args| {
+            let mut out = Vec::new();
+            let encoder = &mut Encoder { out: &mut out, is_resp3 };
+            match decode(args) {
+                Ok(Command::Session) => session.execute_command(args, node, encoder.out),
+                Ok(Command::Script(script)) => match script.prepare(caller, keyspace, encoder) {
+                    Ok(Some(script)) => return Ok(script.call),
+                    Ok(None) => {}
+                    Err(text) if text.starts_with("NOSCRIPT") => encoder.write_error(&text),
+                    Err(text) => return Err(text),
+                },
+                Ok(command)
+                    if command.needs_runner()
+                        || decode(args).ok().and_then(to_atomic_step).is_some() =>
+                {
+                    return Ok(encode(ScriptForm::Command, &[], args.iter_from(0).collect()));
+                }
+                Ok(_) => return Err(describe_exclusion(args)),
+                Err(text) => encoder.write_error(&text),
+            }
+            Ok(encode(ScriptForm::Reply, &out, Vec::new()))
+        });
+        steps.collect()
+    }
+
+    fn check_length(&self, limit: usize) -> Result<(), String> {
+        match self.commands.len() {
+            count if count <= limit => Ok(()),
+            count => Err(format!(
+                "EXECABORT the transaction has {count} commands, the limit for one key is {limit}: split it"
+            )),
+        }
+    }
+}
+
+fn describe_exclusion(args: Arguments<'_>) -> String {
+    let name = args.read_keyword(0);
+    format!("EXECABORT this {name} cannot be part of an atomic write: send it outside")
 }
 
 pub(super) fn to_atomic_step(command: Command<'_>) -> Option<AtomicStep> {

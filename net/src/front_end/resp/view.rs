@@ -1,6 +1,6 @@
 //! What INFO and CLUSTER report. The node renews it in the background, so they wait for nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use coronet_ring::NodeId;
@@ -12,14 +12,25 @@ pub type FindView<'a> = &'a dyn Fn(Topic) -> Option<Arc<NodeView>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Topic {
     Figures,
+    /// For a client that is about to use them.
     Nodes,
+    /// The same view, without that consequence.
+    Shares,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeView {
     pub me: Endpoint,
+    pub is_standalone: bool,
     /// The nodes that share the slots, by id. `None` if discovery is off.
     pub serving: Option<Vec<Endpoint>>,
+    /// Nodes that have just lost their share, and are shown with one slot each. A client would otherwise
+    /// close its connection to them while commands are running there.
+    pub parting: Vec<Endpoint>,
+    /// The serving nodes to which this node redirects cluster clients.
+    pub targets: BTreeSet<NodeId>,
+    /// For clients of a single server.
+    pub port: u16,
     pub uptime_seconds: u64,
     pub max_clients: u64,
     pub figures: Figures,
@@ -42,6 +53,21 @@ pub struct Figures {
     pub bytes_sent: u64,
     /// By the number of the database.
     pub databases: BTreeMap<i64, KeySample>,
+    /// By the name of the command.
+    pub refusals: BTreeMap<&'static str, Refusals>,
+}
+
+/// Of commands that need what Coronet lacks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Refusals {
+    pub count: u64,
+    pub first_error: Arc<str>,
+}
+
+impl Refusals {
+    pub fn add_to(self, all: &mut BTreeMap<&'static str, Refusals>, name: &'static str) {
+        all.entry(name).and_modify(|known| known.count += self.count).or_insert(self);
+    }
 }
 
 impl Figures {
@@ -52,6 +78,9 @@ impl Figures {
         self.memory_bytes += other.memory_bytes;
         self.bytes_received += other.bytes_received;
         self.bytes_sent += other.bytes_sent;
+        for (name, theirs) in &other.refusals {
+            theirs.clone().add_to(&mut self.refusals, name);
+        }
         for (database, theirs) in &other.databases {
             let ours = self.databases.entry(*database).or_default();
             ours.share += theirs.share;

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::front_end::view::Endpoint;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::placement::table::MAX_NODES;
 use coronet_ring::rpc::{Advertisement, Call, Reply, RespAddress};
@@ -17,7 +16,7 @@ use super::coordination::{Coordination, OutgoingRequest, RpcPurpose};
 use super::membership::Members;
 use crate::node::NodeEnv;
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Delivery {
     /// Of the receiver, which forgets everything when it restarts.
@@ -57,12 +56,24 @@ impl Discovery {
         self.known.insert(advertisement.node, advertisement);
     }
 
-    pub(super) fn list_serving(&self, members: &Members) -> Vec<Endpoint> {
-        let serving = self
-            .known
-            .values()
-            .filter(|it| it.is_ready && find_generation(members, it.node) == Some(it.generation));
-        serving.map(|it| Endpoint { node: it.node, address: it.address.clone() }).collect()
+    /// The ready nodes, without those that leave the cluster, unless all do.
+    pub(super) fn list_serving(&self, members: &Members) -> Vec<Advertisement> {
+        let topology = members.topology();
+        let is_leaving =
+            |node| topology.is_some_and(|it| it.is_leaving(node) || it.is_removed(node));
+        // The others close their links to this node at any moment, and its clients need them then.
+        let is_parting = is_leaving(members.me())
+            && topology.is_some_and(|it| it.is_settling() || it.is_removed(members.me()));
+        let is_running = |it: &Advertisement| match is_parting {
+            true => members.member(it.node).is_some(),
+            false => find_generation(members, it.node) == Some(it.generation),
+        };
+        let mut ready =
+            Vec::from_iter(self.known.values().filter(|it| it.is_ready && is_running(it)).cloned());
+        if !ready.iter().all(|it| is_leaving(it.node)) {
+            ready.retain(|it| !is_leaving(it.node));
+        }
+        ready
     }
 
     pub(super) fn advertise(
@@ -108,16 +119,8 @@ impl Discovery {
             return;
         }
         delivery.due = Some(now.after(RETRY_INTERVAL));
-        let request = OutgoingRequest {
-            keyspace: KeyspaceId::DEFAULT,
-            partition: PartitionId(0),
-            key: Vec::new(),
-            deadline: None,
-            cycle: coordination.admission().cycle(),
-            request: Call::Advertise(Box::new(own.clone())),
-        };
-        // After an error the delivery stays due.
-        let _ = coordination.send_request(to.id, request, RpcPurpose::Advertisement(self.revision));
+        let call = Call::Advertise(Box::new(own.clone()));
+        send_news(to.id, call, RpcPurpose::Advertisement(self.revision), coordination);
     }
 
     pub(super) fn on_response(&mut self, revision: u64, from: NodeId, response: Reply) {
@@ -128,6 +131,24 @@ impl Discovery {
             delivery.due = None;
         }
     }
+}
+
+/// Sends a call for the control core of a node. After an error, its delivery stays due.
+pub(super) fn send_news(
+    to: NodeId,
+    call: Call,
+    purpose: RpcPurpose,
+    coordination: &mut Coordination<impl NodeEnv>,
+) {
+    let request = OutgoingRequest {
+        keyspace: KeyspaceId::DEFAULT,
+        partition: PartitionId(0),
+        key: Vec::new(),
+        deadline: None,
+        cycle: coordination.admission().cycle(),
+        request: call,
+    };
+    let _ = coordination.send_request(to, request, purpose);
 }
 
 /// `None` unless the node is reachable.

@@ -27,6 +27,7 @@ mod config;
 mod coordination;
 mod discovery;
 mod handle;
+mod loaded_scripts;
 mod membership;
 mod peers;
 mod primary;
@@ -44,7 +45,7 @@ use crate::node::message::{
     RepairCommand, ReplicaCommand, SecondaryStatus,
 };
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_net::front_end::view::Endpoint;
+use coronet_net::front_end::script::ScriptCache;
 use coronet_ring::rpc::{Advertisement, CallKind, Reply, RespAddress};
 use coronet_ring::{CoreId, PartitionMap};
 
@@ -55,6 +56,7 @@ pub use config::{ClusterConfig, StoredCluster};
 use coordination::{Coordination, Secondaries, SessionRpc};
 use discovery::Discovery;
 pub use handle::CoordinationHandle;
+use loaded_scripts::LoadedScripts;
 pub use membership::{
     ALL_REACHED, ClusterError, IdentityError, check_identity, read_stored_cluster,
     store_cluster_view,
@@ -95,6 +97,7 @@ struct ClusterState<E: NodeEnv> {
     regions: Regions<E>,
     commands: Commands<E>,
     discovery: Discovery,
+    scripts: LoadedScripts,
     next_hint_replay: Nanos,
 }
 
@@ -139,13 +142,19 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     /// Returns the nodes that serve Redis clients.
-    pub(super) fn advertise(&self, address: &RespAddress, is_ready: bool) -> Vec<Endpoint> {
+    pub(super) fn advertise(&self, address: &RespAddress, is_ready: bool) -> Vec<Advertisement> {
         self.update_state(|state| {
             let members = state.membership.members();
             state.discovery.advertise(address, is_ready, members, &mut state.coordination);
         });
         let state = self.state();
         state.discovery.list_serving(state.membership.members())
+    }
+
+    pub(super) fn share_scripts(&self, cache: &ScriptCache) {
+        self.update_state(|state| {
+            state.scripts.share(cache, state.membership.members(), &mut state.coordination);
+        });
     }
 
     pub(super) fn on_advertisement(&self, advertisement: Advertisement) {

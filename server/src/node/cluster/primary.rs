@@ -57,6 +57,7 @@ impl<E: NodeEnv> ClusterState<E> {
             repair: Repair::new(env.clone(), &config, partition_map, membership.members(), horizon),
             commands: Commands::new(env.clone(), partition_map.partitions()),
             discovery: Discovery::default(),
+            scripts: Default::default(),
             regions: Regions::new(env, Rc::clone(&config)),
             membership,
             next_hint_replay: Nanos(0),
@@ -65,6 +66,7 @@ impl<E: NodeEnv> ClusterState<E> {
         };
         if let Some(identity) = identity {
             state.coordination.links_mut().guard_identity(identity);
+            state.coordination.links_mut().set_client_address(&state.config.me.client_address);
             for member in state.membership.members().iter() {
                 state.coordination.links_mut().follow_member(member);
             }
@@ -250,6 +252,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 RpcPurpose::Advertisement(revision) => {
                     self.discovery.on_response(revision, from, response)
                 }
+                RpcPurpose::Scripts { end } => self.scripts.on_response(end, from, &response),
                 RpcPurpose::KeyspaceCheck { keyspace, core } => {
                     self.schema.on_keyspace_check(from, keyspace, core, &response);
                 }

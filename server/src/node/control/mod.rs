@@ -17,6 +17,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::codec::StatsReply;
+use coronet_net::front_end::script::ScriptCache;
 use coronet_net::front_end::view::NodeView;
 use coronet_ring::CoreId;
 
@@ -120,15 +121,26 @@ impl<E: NodeEnv> Control<E> {
     }
 
     /// `first`: the view that the data cores were opened with.
-    pub(crate) fn publish_resp_views(&self, first: Arc<NodeView>) {
+    pub(crate) fn publish_resp_views(
+        &self,
+        first: Arc<NodeView>,
+        scripts: Option<Arc<ScriptCache>>,
+    ) {
         let state = &mut *self.state.borrow_mut();
-        state.resp = Some(ViewPublisher::new(first, state.layout.data_cores, state.env.now()));
+        state.resp =
+            Some(ViewPublisher::new(first, scripts, state.layout.data_cores, state.env.now()));
     }
 
     fn on_resp_news(&self, news: RespNews) {
         match news {
             RespNews::Advertisement(advertisement) => self.cluster.on_advertisement(advertisement),
             RespNews::ClusterClient => self.cluster.record_cluster_client(),
+            RespNews::ScriptLoaded => {
+                self.state.borrow().resp.iter().for_each(|resp| resp.share_scripts(&self.cluster));
+            }
+            RespNews::Scripts(texts) => {
+                self.state.borrow().resp.iter().for_each(|resp| resp.adopt_scripts(&texts));
+            }
             RespNews::Figures(core, figures) => {
                 if let Some(resp) = &mut self.state.borrow_mut().resp {
                     resp.record_figures(core, figures);
@@ -259,7 +271,9 @@ impl<E: NodeEnv> Control<E> {
         let state = &mut *self.state.borrow_mut();
         if state.collector.is_due(state.env.now()) {
             let report = self.cluster.build_report(state.health.find_stall(state.env.now()));
-            state.collector.send_replies(&state.env, &report, &state.health);
+            let refusals = state.resp.iter().flat_map(ViewPublisher::refusals);
+            let refusals = Vec::from_iter(refusals.map(|(name, it)| (*name, it.count)));
+            state.collector.send_replies(&state.env, &report, &state.health, &refusals);
         }
     }
 

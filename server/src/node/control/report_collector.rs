@@ -86,7 +86,13 @@ impl Collector {
         !self.waiting.is_empty() && (self.pending_cores.is_empty() || now >= self.deadline)
     }
 
-    pub fn send_replies(&mut self, env: &impl NodeEnv, cluster: &ClusterReport, health: &Health) {
+    pub fn send_replies(
+        &mut self,
+        env: &impl NodeEnv,
+        cluster: &ClusterReport,
+        health: &Health,
+        refusals: &[(&str, u64)],
+    ) {
         let mut cores = std::mem::take(&mut self.reports);
         cores.sort_by_key(|report| report.core);
         let usage = NodeUsage::sum(&cores, cluster);
@@ -103,6 +109,7 @@ impl Collector {
                 let expiry = env.certificate_expiry();
                 metrics::render_metrics(&cores, cluster, health, &status, expiry)
                     + &usage.render_metrics()
+                    + &metrics::render_refusals(refusals)
             } else {
                 let rebuilding = cores.iter().flat_map(|core| &core.store.rebuilding);
                 let histories = cores.iter().map(|core| &core.history);

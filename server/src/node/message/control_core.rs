@@ -164,6 +164,10 @@ pub enum RespNews {
     Advertisement(Advertisement),
     /// A client has sent CLUSTER.
     ClusterClient,
+    /// A client has sent SCRIPT LOAD.
+    ScriptLoaded,
+    /// Those that another node has loaded.
+    Scripts(Box<[u8]>),
 }
 
 /// Sent at once when a link changes or overload begins, otherwise with the next tick.

@@ -151,7 +151,7 @@ impl Health {
     }
 
     /// Why the node serves no keys, although its cores work.
-    pub(super) fn find_exclusion(&self) -> Option<&'static str> {
+    pub fn find_exclusion(&self) -> Option<&'static str> {
         let removal = "removed from the cluster: use another node";
         self.cluster.is_removed.then_some(removal).or(self.cluster.exclusion)
     }

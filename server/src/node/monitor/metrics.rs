@@ -62,6 +62,15 @@ pub(crate) fn render_metrics(
     out.into_text()
 }
 
+pub(crate) fn render_refusals(by_command: &[(&str, u64)]) -> String {
+    let mut out = Exposition::default();
+    out.start_counter("redis_refusals", "Redis commands that need what Coronet lacks.");
+    for (command, count) in by_command {
+        out.add_sample(&[("command", command)], count);
+    }
+    out.into_text()
+}
+
 fn write_health(out: &mut Exposition, health: &Health, status: &NodeStatus) {
     out.start_gauge("info", "Identity of the node.")
         .add_sample(&[("node", &status.node), ("version", &status.version)], 1);

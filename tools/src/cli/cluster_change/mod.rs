@@ -125,7 +125,8 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
         ClusterCommand::Plan(args) => drop(print_plan(&view.await?, args, "would move").await?),
         ClusterCommand::Commit(args) => {
             if let Some(plan) = print_plan(&view.await?, &args.change, "moves").await? {
-                if !args.change.remove.is_empty() {
+                let has_data = |node: &_| plan.source.node(*node).is_some();
+                if !args.change.remove.is_empty() || plan.lost.iter().any(has_data) {
                     let loss = "this gives up the writes that only the removed nodes have";
                     require_consent(loss, "remove the nodes?", args.yes)?;
                 }
@@ -178,8 +179,7 @@ async fn print_plan(
         _ if args.json => print_json(&preview)?,
         Some(preview) => print(preview.format_text(verb).as_bytes())?,
         None => print(
-            b"nothing to change: no node waits for data; start one with `coronetd --join HOST:PORT`, \
-              or see --help\n",
+            b"nothing to change: no node waits for data; start one on an empty directory, or see --help\n",
         )?,
     }
     Ok(plan)

@@ -41,7 +41,8 @@ impl ChangePlan {
             let (node, rack) = parse_assignment(view, &mut nodes, assignment)?;
             node.rack = rack.to_owned();
         }
-        let mut lost = BTreeSet::new();
+        let mut lost = BTreeSet::from_iter(view.list_superseded());
+        nodes.retain(|id, _| !lost.contains(id));
         for name in args.leave.iter().chain(&args.remove) {
             let id = view.find_node(name)?;
             nodes.remove(&id);

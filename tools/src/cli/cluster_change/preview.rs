@@ -203,6 +203,10 @@ fn find_warnings(view: &ClusterView, plan: &ChangePlan) -> Vec<String> {
                 "is down, and the change waits for its data: start it, or add --remove"
             }
             (true, true) => "is up, but its data is not copied: --leave would lose nothing",
+            (false, true) if view.list_superseded().any(|id| id == node.id) => {
+                "has returned without its data, and replaces its former self: writes and deletions \
+                 that only that one has are lost"
+            }
             (false, true) => {
                 "is given up: writes and deletions that only removed nodes have are lost"
             }

@@ -66,6 +66,17 @@ fn waiting_nodes_join_and_named_ones_leave() {
 }
 
 #[test]
+fn node_at_the_address_of_one_that_is_down_replaces_it() {
+    let mut view = build_view();
+    view.members[2].peer_address = view.members[1].peer_address.clone();
+    for (down, expected) in [(2, [1, 3]), (3, [1, 2])] {
+        view.reachable = (1..=3).filter(|id| *id != down).map(NodeId).collect();
+        let plan = plan_change(&view, &ChangeArgs::default());
+        assert_eq!((list_node_ids(&plan), plan.lost), (expected.into(), [NodeId(down)].into()));
+    }
+}
+
+#[test]
 fn waiting_node_that_is_down_does_not_join_and_can_be_removed() {
     let mut view = build_view();
     view.reachable.remove(&NodeId(3));

@@ -101,6 +101,15 @@ impl ClusterView {
         self.members.iter().find(|member| member.id == id)
     }
 
+    /// The members that are down while another one runs at their address, as after the loss of a disk.
+    pub fn list_superseded(&self) -> impl Iterator<Item = NodeId> {
+        let (up, down): (Vec<_>, Vec<_>) =
+            self.members.iter().partition(|it| self.reachable.contains(&it.id));
+        let down = down.into_iter();
+        down.filter(move |former| up.iter().any(|it| it.peer_address == former.peer_address))
+            .map(|it| it.id)
+    }
+
     pub fn name(&self, id: NodeId) -> String {
         self.member(id).map_or_else(|| id.to_string(), |member| member.client_address.clone())
     }

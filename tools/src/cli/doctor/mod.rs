@@ -21,6 +21,7 @@ use coronet_net::text::format_bytes;
 use coronet_net::{Op, ParseOutcome, ReplyFrame, RequestHeader};
 use coronet_server::config::{Config, DataCores};
 use coronet_server::daemon::{derive_requirements, fit_config, read_environment};
+use coronet_server::machine::cgroups::read_cpu_quota;
 use coronet_server::machine::{Device, Machine};
 use coronet_server::rt::executor::available_cpus;
 use coronet_server::rt::preflight::{
@@ -99,7 +100,8 @@ fn print_rates(
     );
     let speed = disk::measure_disk(dir, bytes, time, cpus).map_err(fail)?;
     let mbits = machine.cards.first().and_then(Device::read_mbits);
-    let rates = estimate_rates(&speed, cpus.len(), mbits).map_err(|e| fail(e.into()))?;
+    let usable = read_cpu_quota(Path::new("/")).unwrap_or(f64::MAX).min(cpus.len() as f64);
+    let rates = estimate_rates(&speed, usable, mbits).map_err(|e| fail(e.into()))?;
     let heading = "estimated peak per node of a cluster, for values of 1 KiB, N = 3, R = W = 2:";
     let speed = format_findings(&rates::describe_speed(&speed));
     super::print(format!("{speed}\n{heading}\n{}", format_findings(&rates)).as_bytes())
@@ -130,7 +132,8 @@ fn build_config(args: &DoctorArgs) -> Result<Config, CliError> {
     Ok(Config {
         data_dir: args.data_dir.clone(),
         // A temporary directory stands for that of `coronetd dev`.
-        allows_volatile_disk: args.data_dir.is_none(),
+        allows_volatile_disk: args.data_dir.is_none()
+            || Config::load(None, read_environment(), []).is_ok_and(|it| it.allows_volatile_disk),
         clients: args.listen,
         data_cores,
         ..Config::default()

@@ -59,7 +59,7 @@ pub(super) fn describe_speed(disk: &DiskSpeed) -> [Remark; 4] {
 /// The requests per second that one such machine adds to a cluster.
 pub fn estimate_rates(
     disk: &DiskSpeed,
-    cores: usize,
+    cpus: f64,
     network_mbits: Option<u64>,
 ) -> serde_json::Result<[Remark; 3]> {
     let prices: BTreeMap<&str, f64> = serde_json::from_str(COSTS)?;
@@ -73,7 +73,7 @@ pub fn estimate_rates(
             * ((WAL_KIB + TABLE_KIB) / disk.written_bytes + TABLE_KIB / disk.read_bytes);
         let random = mean(DISK_READS) / disk.random_reads;
         let bits = mean(RECEIVED_KIB).max(mean(SENT_KIB)) * 1024.0 * 8.0;
-        let mut limits = vec![(cores as f64 * 1e6 / cpu_micros, "the CPUs")];
+        let mut limits = vec![(cpus * 1e6 / cpu_micros, "the CPUs")];
         let part = if bulk > random { "the disk's bandwidth" } else { "the disk's random reads" };
         limits.extend((random > 0.0).then_some((1.0 / (bulk + random), part)));
         limits.extend(network_mbits.map(|mbits| (mbits as f64 * 1e6 / bits, "the network")));

@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::Path;
 
 use coronet_net::text::format_count;
+use coronet_server::machine::cgroups::read_cpu_quota;
 use coronet_server::machine::{Device, Machine, Mount, format_cpus, read_value};
 
 const CPU_DIR: &str = "sys/devices/system/cpu";
@@ -74,6 +75,7 @@ impl Inspection<'_> {
     pub fn check_all(&self) -> Vec<Remark> {
         let Machine { mount, disks, cards, .. } = self.machine;
         let mut remarks = vec![self.describe_cpus()];
+        remarks.extend(self.check_cpu_quota());
         remarks.extend(self.check_isolated_cpus());
         remarks.extend(self.check_numa_balancing());
         remarks.extend([
@@ -95,6 +97,20 @@ impl Inspection<'_> {
             remarks.extend(found);
         }
         remarks
+    }
+
+    fn check_cpu_quota(&self) -> Option<Remark> {
+        let (quota, cores) = (read_cpu_quota(self.root)?, self.core_cpus.len());
+        let found = format!("{quota} CPUs for {}", format_count(cores, "core"));
+        if quota >= cores as f64 {
+            return Some(Remark::ok("CPU quota", found));
+        }
+        let found = format!("{found}: under load the kernel pauses all of them for milliseconds");
+        Some(Remark::warn(
+            "CPU quota",
+            found,
+            format!("# raise the quota to {cores}, or remove it"),
+        ))
     }
 
     fn read(&self, dir: &str, file: &str) -> String {
@@ -260,9 +276,9 @@ fn check_write_cache(disk: &Device) -> Remark {
         "write back" => {
             let condition =
                 "# helps if the disk has power-loss protection; compare with --measure-disk";
-            let fix = if name.starts_with("nvme") {
+            let fix = if name.starts_with("nvme") && !disk.is_virtual() {
                 format!("nvme set-feature /dev/{name} --feature-id=6 --value=0  {condition}")
-            } else if name.starts_with("sd") {
+            } else if name.starts_with("sd") && !disk.is_virtual() {
                 format!("sdparm --clear=WCE /dev/{name}  {condition}")
             } else {
                 "# if --measure-disk finds slow syncs, use a disk with power-loss protection"
@@ -279,7 +295,7 @@ fn check_write_cache(disk: &Device) -> Remark {
 fn check_scheduler(disk: &Device) -> Option<Remark> {
     let name = &disk.name;
     // Virtual disks claim to rotate, whatever is behind them.
-    let rotates = name.starts_with("sd") && read_value(disk.dir.join("queue/rotational")) == "1";
+    let rotates = !disk.is_virtual() && read_value(disk.dir.join("queue/rotational")) == "1";
     Some(match find_selected(&read_value(disk.dir.join("queue/scheduler"))) {
         "" => return None,
         it if it == "none" || rotates => Remark::ok("I/O scheduler", format!("{name} has {it}")),

@@ -38,7 +38,7 @@ pub fn read_records(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Res
         } else if !cells.iter().all(is_blank) {
             let record = match is_cut {
                 true => Err("the last row ends early: check that the file is complete".into()),
-                false => header.parse_record(&cells),
+                false => header.parse_record(&cells, args),
             };
             if record.as_ref().is_ok_and(|record| is_label_of_sum(&record.key)) {
                 queue.send_note(format!(
@@ -153,7 +153,7 @@ impl Header {
         Ok(Header { delimiter, columns, is_padded })
     }
 
-    fn parse_record(&self, cells: &[Cell<'_>]) -> Result<Record, String> {
+    fn parse_record(&self, cells: &[Cell<'_>], args: &ImportArgs) -> Result<Record, String> {
         let mut fields = Fields::default();
         for (index, cell) in cells.iter().enumerate() {
             match self.columns.get(index) {
@@ -173,7 +173,7 @@ impl Header {
                 }
             }
         }
-        fields.to_record()
+        fields.into_record(args)
     }
 
     fn read_cell<'a>(&self, field: Field, cell: &Cell<'a>) -> Result<&'a str, String> {

@@ -43,7 +43,9 @@ impl ServerInfo {
     }
 
     pub fn is_in_cluster(&self) -> bool {
-        self.has_cluster_mode || self.find("cluster_enabled") == Some("1")
+        // The Redis port of a Coronet node lists all keys.
+        let has_shards = self.find("coronet_version").is_none();
+        self.has_cluster_mode || (has_shards && self.find("cluster_enabled") == Some("1"))
     }
 
     pub fn check_primary(&self) -> Result<(), &'static str> {

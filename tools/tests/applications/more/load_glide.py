@@ -12,11 +12,11 @@ async def use_key(client: GlideClusterClient, key: str, value: str) -> None:
     await client.incr(f"{key}:count")
 
 
-async def main(prefix: str, *ports: str) -> None:
+async def main(prefix: str, *addresses: str) -> None:
     # Its log would go to the standard output.
     Logger.set_logger_config(LogLevel.OFF)
-    addresses = [NodeAddress("127.0.0.1", int(port)) for port in ports]
-    client = await GlideClusterClient.create(GlideClusterClientConfiguration(addresses))
+    nodes = [NodeAddress(host, int(port)) for host, port in (it.split(":") for it in addresses)]
+    client = await GlideClusterClient.create(GlideClusterClientConfiguration(nodes))
     while line := await asyncio.to_thread(sys.stdin.readline):
         uses = [use_key(client, f"{prefix}{key}", line) for key in range(12)]
         errors = [repr(error) for error in await asyncio.gather(*uses, return_exceptions=True) if error]

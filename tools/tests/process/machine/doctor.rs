@@ -121,6 +121,35 @@ fn printed_commands_mend_a_cloud_machine() {
 }
 
 #[test]
+fn quota_below_the_cores_is_a_warning_in_both_versions_of_cgroups() {
+    for (membership, files) in [
+        ("0::/pod/app", &[("pod/cpu.max", "150000 100000"), ("pod/app/cpu.max", "max 100000")][..]),
+        (
+            "3:cpu,cpuacct:/pod",
+            &[("cpu/pod/cpu.cfs_quota_us", "1500"), ("cpu/pod/cpu.cfs_period_us", "1000")],
+        ),
+    ] {
+        let tree = Tree::container();
+        tree.write("proc/self/cgroup", membership);
+        files.iter().for_each(|(path, text)| tree.write(&format!("sys/fs/cgroup/{path}"), text));
+        assert!(
+            inspect(&tree, &[4, 5], &[4, 5]).concat().contains("WARN  CPU quota      1.5 CPUs")
+        );
+        assert!(inspect(&tree, &[4, 5], &[4]).concat().contains("ok    CPU quota"));
+    }
+}
+
+#[test]
+fn only_a_real_disk_is_believed_to_rotate() {
+    let tree = Tree::two_sockets();
+    tree.write("sys/block/nvme0n1/queue/rotational", "1");
+    tree.write("sys/block/nvme0n1/queue/scheduler", "none [bfq]");
+    assert_eq!(list_fixes(&tree), [""; 0]);
+    tree.write("sys/block/nvme0n1/device/model", "Virtual Disk");
+    assert_eq!(list_fixes(&tree), ["echo none > /sys/block/nvme0n1/queue/scheduler"]);
+}
+
+#[test]
 fn container_is_told_what_it_cannot_see() {
     let tree = Tree::container();
     assert_eq!(list_fixes(&tree), ["findmnt -t ext4,xfs"]);
@@ -140,7 +169,7 @@ fn scarcest_resource_limits_the_writes() {
         let (sync_p50, sync_p99) = Default::default();
         let disk = DiskSpeed { written_bytes, read_bytes: 1e10, random_reads, sync_p50, sync_p99 };
         let [writes, _, cached] =
-            estimate_rates(&disk, cores, mbits).unwrap().map(|it| it.to_string());
+            estimate_rates(&disk, f64::from(cores), mbits).unwrap().map(|it| it.to_string());
         assert!(writes.split(", then").next().unwrap().ends_with(expected), "{writes}");
         assert!(!cached.contains("disk"), "{cached}");
     }

@@ -8,7 +8,7 @@ fn untidy_file_gives_the_result_of_a_clean_one() {
     let (_scratch, node) = start_node();
     let csv = "key,value\n007,Zoë\nb,'tis\n";
     let jsonl = "{\"key\":\"007\",\"value\":\"Zoë\"}\n{\"key\":\"b\",\"value\":\"'tis\"}\n";
-    let files: [(&str, Vec<u8>); 11] = [
+    let files: [(&str, Vec<u8>); 13] = [
         ("", csv.replace('\n', "\r").replace(',', "|").into()),
         ("", format!("\u{feff}{csv}").replace('\n', "\r\n").into()),
         ("", format!("\u{feff}{csv}").encode_utf16().flat_map(u16::to_be_bytes).collect()),
@@ -18,6 +18,8 @@ fn untidy_file_gives_the_result_of_a_clean_one() {
         ("", csv.replace(',', " , ").into()),
         ("", csv.repeat(2).into()),
         ("--encoding latin-1", b"key,value\n007,Zo\xeb\nb,'tis".into()),
+        ("--hex value", b"key,value\n007,0x5a6fc3ab\nb,27746973\n".into()),
+        ("--hex key,value", b"key,value\n0x303037,0X5A6FC3AB\n0x62,0x27746973\n".into()),
         ("--columns key,value", "007\tZoë\nb\t'tis".into()),
         ("--key-column id --ignore-columns n", "id,n,value\n007,1,Zoë\nb,2,'tis".into()),
     ];

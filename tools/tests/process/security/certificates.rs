@@ -26,7 +26,7 @@ fn only_nodes_of_the_cluster_link_and_join() {
     let site = Site::create();
     let [second, third, peers @ ..] = find_free_addresses::<4>();
     let initial = peers.join(",");
-    let start = |addr, peer| {
+    let start = |addr: &str, peer: &str| {
         let initial = ("CORONET_CLUSTER_INITIAL_NODES", initial.as_str());
         site.start_node(addr, &[initial, ("CORONET_LISTEN_PEERS", peer)])
     };
@@ -36,11 +36,14 @@ fn only_nodes_of_the_cluster_link_and_join() {
         site.run_command(&format!("put a 1 --w 2 --strict {ADMIN}")).status.success()
     });
     let third_node = site.start_node(&third, &[("CORONET_CLUSTER_JOIN", &site.addr)]);
-    wait_until("the third node is a member", || {
-        String::from_utf8_lossy(&site.run_command(&format!("status {ADMIN}")).stdout)
-            .contains(&third)
-    });
-    assert!(third_node.stop().success());
+    let [fourth, unlisted] = find_free_addresses();
+    for (node, addr) in [(third_node, &third), (start(&fourth, &unlisted), &fourth)] {
+        wait_until("the node is a member", || {
+            String::from_utf8_lossy(&site.run_command(&format!("status {ADMIN}")).stdout)
+                .contains(addr)
+        });
+        assert!(node.stop().success());
+    }
 
     site.expect_success("certs create . --cluster other --node 127.0.0.2");
     site.expect_success("certs create foreign --node 127.0.0.1");
@@ -56,6 +59,27 @@ fn only_nodes_of_the_cluster_link_and_join() {
             assert_eq!(site.exchange_bytes(&peers[0], cert, "x"), "");
             node.read_log().matches(cause).count() > before
         });
+    }
+}
+
+#[test]
+fn wildcard_certifies_each_advertised_host_that_it_covers() {
+    let site = Site::create();
+    site.expect_success("certs create . --node *.db.example");
+    site.expect_failure("certs create . --node *.example", 2, "wildcard");
+    for (redis_host, is_valid) in [("b.db.example", true), ("b.example", false)] {
+        let settings = format!(
+            "data_dir = 'data'\ntls.ca = 'ca.crt'\ntls.cert = 'node-_.db.example.crt'\n\
+             tls.key = 'node-_.db.example.key'\ncluster.initial_nodes = 'a.db.example:4721'\n\
+             cluster.advertise_address = 'a.db.example:4721'\nlisten.resp = '127.0.0.1:6379'\n\
+             resp.advertise_address = '{redis_host}:4720'"
+        );
+        std::fs::write(site.path("node.toml"), settings).unwrap();
+        let mut check = std::process::Command::new(crate::support::locate_coronetd());
+        let output =
+            check.args(["check-config", "node.toml"]).current_dir(&site.dir).output().unwrap();
+        let is_named = String::from_utf8_lossy(&output.stderr).contains("resp.advertise_address");
+        assert_eq!([output.status.success(), !is_named], [is_valid; 2], "{output:?}");
     }
 }
 

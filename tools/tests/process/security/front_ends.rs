@@ -132,6 +132,29 @@ fn scripts_need_their_right_and_act_with_those_of_their_caller() {
         assert!(replies.contains(expected), "{call}: {replies}");
         assert_eq!(replies.contains("-NOPERM"), expected.contains("lacks"), "{replies}");
     }
+    let with_script =
+        |key| format!("MULTI\r\nEVALSHA {sha} 1 {key} EXISTS\r\nAPPEND {key} x\r\nEXEC");
+    for (lines, expected) in [
+        (with_script("public/a"), "*2\r\n:0\r\n-NOPERM"),
+        (with_script("shop/a"), "lacks the right `script`"),
+        ("APPEND public/a x".to_owned(), "-NOPERM"),
+        ("SPOP inbox/a".to_owned(), "-NOPERM"),
+        ("SPOP shop/a".to_owned(), "$-1"),
+    ] {
+        // The port of the binary protocol serves cluster clients.
+        for (address, login) in [(&resp, true), (&site.addr, true), (&site.addr, false)] {
+            let password = if login { site.password.as_str() } else { "wrong" };
+            let auth =
+                format!("*3\r\n$4\r\nAUTH\r\n$4\r\nshop\r\n${}\r\n{password}\r\n", password.len());
+            let replies = site.exchange_bytes(address, None, format!("{auth}{lines}\r\nQUIT\r\n"));
+            assert!(
+                replies.contains(if login { expected } else { "-WRONGPASS" }),
+                "{lines}: {replies}"
+            );
+        }
+    }
+    let anonymous = site.exchange_bytes(&site.addr, None, "*1\r\n$6\r\nDBSIZE\r\nQUIT\r\n");
+    assert!(anonymous.starts_with("-NOAUTH"), "{anonymous}");
     assert!(as_admin("DBSIZE").starts_with(":1\r\n"));
     super::wait_for_log(&node, "script in default");
 }

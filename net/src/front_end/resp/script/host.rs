@@ -1,8 +1,8 @@
 //! Executes the commands of a running script on its draft, as a transaction does.
 
-use coronet_ring::consensus::{Draft, ScriptAccess, ScriptCall, ScriptInput};
+use coronet_ring::consensus::{Draft, ScriptAccess, ScriptCall, ScriptForm, ScriptInput};
 
-use super::SECOND_KEY_REASON;
+use super::{Rewrite, SECOND_KEY_REASON};
 use crate::TypedValue;
 use crate::front_end::resp::atomic::AtomicStep;
 use crate::front_end::resp::command::{self, Arguments, Command};
@@ -25,13 +25,16 @@ pub struct ScriptHost {
     access: ScriptAccess,
     /// Microseconds since the Unix epoch.
     now: u64,
+    /// Only for a command outside of Lua.
+    is_resp3: bool,
+    seed: u64,
     max_reply_bytes: usize,
     max_value_bytes: usize,
 }
 
 impl ScriptHost {
     pub fn new(call: &ScriptCall<'_>, input: ScriptInput, max_reply_bytes: usize) -> Self {
-        let ScriptInput { draft, now, max_value_bytes, .. } = input;
+        let ScriptInput { draft, now, seed, max_value_bytes, .. } = input;
         let key = call.key.map(<[u8]>::to_vec);
         ScriptHost {
             draft,
@@ -39,34 +42,37 @@ impl ScriptHost {
             key,
             access: call.access,
             now,
+            is_resp3: call.is_resp3 && call.form == ScriptForm::Command,
+            seed,
             max_reply_bytes,
             max_value_bytes,
         }
     }
 
-    /// Returns the reply in RESP2, or the reason for which the whole script is refused.
+    /// Returns the reply, or the reason for which the whole script is refused.
     pub fn execute_command(&mut self, words: &[Vec<u8>]) -> Result<Vec<u8>, String> {
+        self.seed = self.seed.wrapping_add(1);
         let ranges =
             words.iter().scan(0, |at, word| Some(std::mem::replace(at, *at + word.len())..*at));
         let args = Arguments { input: &words.concat(), ranges: &Vec::from_iter(ranges) };
         let mut reply = Vec::new();
-        let encoder = &mut Encoder { out: &mut reply, is_resp3: false };
+        let encoder = &mut Encoder { out: &mut reply, is_resp3: self.is_resp3 };
         let name = args.read_keyword(0);
         let refuse = || format!("scripts have no command {name}");
         match (name.as_str(), args.len()) {
-            ("TIME", 1) => {
-                encoder.write_array(2);
-                encoder.write_bulk((self.now / 1_000_000).to_string().as_bytes());
-                encoder.write_bulk((self.now % 1_000_000).to_string().as_bytes());
-            }
+            ("TIME", 1) => encoder.write_time(self.now),
             ("PING", 1) => encoder.write_simple("PONG"),
             ("PING" | "ECHO", 2) => encoder.write_bulk(args.get(1)),
             (name, _) if REFUSED_COMMANDS.contains(&name) => return Err(refuse()),
             (name, _) if COMMANDS.iter().all(|spec| spec.name != name) => return Err(refuse()),
             _ => match command::decode(args, self.now / 1000) {
-                Ok(command) => {
+                Ok(mut command) => {
                     self.check_command(&command, args)?;
-                    self.run_step(&to_atomic_step(command).ok_or_else(refuse)?, encoder);
+                    command.set_seed(|| self.seed);
+                    match command {
+                        Command::Rewrite { rewrite, .. } => self.run_rewrite(rewrite, encoder)?,
+                        _ => self.run_step(&to_atomic_step(command).ok_or_else(refuse)?, encoder),
+                    }
                 }
                 Err(_) if command::find_name(args).is_err() => encoder.write_error(COUNT_ERROR),
                 Err(text) => encoder.write_error(&text),
@@ -85,9 +91,7 @@ impl ScriptHost {
         if has_other_key {
             return Err(SECOND_KEY_REASON.to_owned());
         }
-        if command.measure_largest_value() > self.max_value_bytes {
-            return Err(format!("a value exceeds the limit of {} bytes", self.max_value_bytes));
-        }
+        self.check_size(command.measure_largest_value())?;
         // These two can repeat a large value for each argument.
         let bytes = match self.draft.value() {
             Some(TypedValue::Register(value)) if args.is_command("MGET") => {
@@ -103,6 +107,31 @@ impl ScriptHost {
             true => Ok(()),
             false => Err(format!("a command returns more than {} bytes", self.max_reply_bytes)),
         }
+    }
+
+    fn check_size(&self, value_bytes: usize) -> Result<(), String> {
+        if value_bytes > self.max_value_bytes {
+            return Err(format!("a value exceeds the limit of {} bytes", self.max_value_bytes));
+        }
+        Ok(())
+    }
+
+    fn run_rewrite(
+        &mut self,
+        rewrite: Rewrite<'_>,
+        encoder: &mut Encoder<'_>,
+    ) -> Result<(), String> {
+        let Some(write) = rewrite.plan(&self.draft, self.seed, encoder) else { return Ok(()) };
+        self.check_size(write.measure_values())?;
+        let mut result = Vec::new();
+        self.run_step(
+            &AtomicStep::Write(write),
+            &mut Encoder { out: &mut result, is_resp3: false },
+        );
+        if result.starts_with(b"-") {
+            *encoder.out = result;
+        }
+        Ok(())
     }
 
     fn run_step(&mut self, step: &AtomicStep, encoder: &mut Encoder<'_>) {

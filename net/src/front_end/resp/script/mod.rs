@@ -1,23 +1,30 @@
 //! EVAL, EVALSHA and SCRIPT. A script becomes a conditional write that has its whole text, from the
 //! node's `cache`. The replica that decides it runs it, and executes its commands with a `host`.
+//!
+//! A `rewrite`, and a transaction with one or with a script, take the same way.
 
 mod cache;
 mod django;
 mod host;
+mod rewrite;
 
 use std::sync::Arc;
 
 use coronet_ring::KeyspaceId;
-use coronet_ring::consensus::{Action, Condition, ConditionalWrite, ScriptAccess, ScriptCall};
+use coronet_ring::consensus::{
+    Action, Condition, ConditionalWrite, ScriptAccess, ScriptCall, ScriptForm,
+};
 
 pub use self::cache::ScriptCache;
 use self::cache::Sha;
 pub use self::host::ScriptHost;
+pub(super) use self::rewrite::Rewrite;
 use super::command::{Arguments, describe_wrong_count};
 use super::errors::format_error;
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::task::Task;
+use super::watch::WatchedKey;
 use crate::codec::PutBody;
 use crate::{Quorum, ReplyFrame, Status};
 
@@ -35,10 +42,19 @@ pub struct NodeScripts<'a> {
     /// Returns `None` if scripts are off.
     pub find_cache: &'a dyn Fn() -> Option<Arc<ScriptCache>>,
     pub authorize: Authorize<'a>,
+    /// Whether all nodes know the [forms](ScriptForm) other than Lua.
+    pub has_steps: &'a dyn Fn() -> bool,
+    /// Called after SCRIPT LOAD.
+    pub on_load: &'a dyn Fn(),
 }
 
 impl NodeScripts<'_> {
-    pub(crate) const OFF: Self = NodeScripts { find_cache: &|| None, authorize: &|_, _| Ok(false) };
+    pub(crate) const OFF: Self = NodeScripts {
+        find_cache: &|| None,
+        authorize: &|_, _| Ok(false),
+        has_steps: &|| true,
+        on_load: &|| {},
+    };
 }
 
 pub fn describe_script_refusal(reason: &str) -> String {
@@ -47,9 +63,18 @@ pub fn describe_script_refusal(reason: &str) -> String {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Verb<'a> {
-    Run { source: &'a [u8], is_sha: bool, access: ScriptAccess },
+    Run {
+        source: &'a [u8],
+        is_sha: bool,
+        access: ScriptAccess,
+    },
     Exists,
     Flush,
+    /// The arguments are the words of a command, or the steps of a transaction.
+    Steps {
+        form: ScriptForm,
+        watched: Option<&'a WatchedKey>,
+    },
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -58,6 +83,13 @@ pub(super) struct ScriptCommand<'a> {
     verb: Verb<'a>,
     pub(super) key: Option<&'a [u8]>,
     arguments: Vec<&'a [u8]>,
+}
+
+pub(super) struct PreparedScript {
+    /// An encoded [`ScriptCall`].
+    pub(super) call: Vec<u8>,
+    cache: Arc<ScriptCache>,
+    sha: Sha,
 }
 
 /// What a script needs to know of its connection.
@@ -107,6 +139,28 @@ impl<'a> ScriptCommand<'a> {
         Ok(ScriptCommand { name: "SCRIPT", verb, key: None, arguments })
     }
 
+    pub(super) fn from_words(key: &'a [u8], words: Vec<&'a [u8]>) -> Self {
+        let verb = Verb::Steps { form: ScriptForm::Command, watched: None };
+        ScriptCommand { name: "this command", verb, key: Some(key), arguments: words }
+    }
+
+    /// `steps`: encoded calls.
+    pub(super) fn from_steps(
+        key: &'a [u8],
+        steps: &'a [Vec<u8>],
+        watched: Option<&'a WatchedKey>,
+    ) -> Self {
+        let verb = Verb::Steps { form: ScriptForm::Transaction, watched };
+        let arguments = steps.iter().map(Vec::as_slice).collect();
+        ScriptCommand { name: "this transaction", verb, key: Some(key), arguments }
+    }
+
+    /// The text or SHA-1 of a script with a key.
+    pub(super) fn find_source(&self) -> Option<&'a [u8]> {
+        let Verb::Run { source, .. } = self.verb else { return None };
+        self.key.and(Some(source))
+    }
+
     /// The error is the encoded reply of a command that needs no request.
     #[inline(never)]
     pub(super) fn start(
@@ -128,25 +182,71 @@ impl<'a> ScriptCommand<'a> {
         requests: &mut Requests<'_>,
         encoder: &mut Encoder<'_>,
     ) -> Result<Option<Task>, String> {
-        let ScriptCommand { name, verb, key, arguments } = self;
-        let cache = (caller.scripts.find_cache)();
+        if let Verb::Steps { form, watched } = self.verb {
+            return self.send_steps(id, (form, watched), caller, requests).map(Some);
+        }
         if let (Verb::Run { source, is_sha: false, access: ScriptAccess::Write }, Some(key)) =
-            (&verb, key)
+            (&self.verb, self.key)
             && let Some(batch) =
-                django::translate_increment(source, &arguments, requests.now / 1000)
+                django::translate_increment(source, &self.arguments, requests.now / 1000)
         {
-            if let Some(cache) = cache {
+            if let Some(cache) = (caller.scripts.find_cache)() {
                 cache.add(source);
             }
             return Ok(Some(Task::start_batch(id, key, Box::new(batch), requests)));
         }
-        let Some(cache) = cache else {
+        let key = self.key;
+        let Some(PreparedScript { call, cache, sha }) =
+            self.prepare(caller, requests.keyspace, encoder)?
+        else {
+            return Ok(None);
+        };
+        let value = &ConditionalWrite::new(Condition::Always, Action::Script(&call)).encode();
+        // Any limit on keys allows one byte, which is enough to spread the scripts without a key.
+        let put = PutBody { key: key.unwrap_or(&sha[..1]), context: &[], value };
+        requests.send_conditional(id, put, None, Quorum::DEFAULT);
+        Ok(Some(Task::Script(Box::new(ScriptTask::Lua { cache, sha }))))
+    }
+
+    fn send_steps(
+        self,
+        id: u64,
+        (form, watched): (ScriptForm, Option<&WatchedKey>),
+        caller: &Caller<'_>,
+        requests: &mut Requests<'_>,
+    ) -> Result<Task, String> {
+        let ScriptCommand { name, key, arguments, .. } = self;
+        if !(caller.scripts.has_steps)() {
+            return Err(format!(
+                "UNSUPPORTED ERR {name} needs cluster version 4: finish the upgrade of the nodes"
+            ));
+        }
+        let (access, is_resp3) = (ScriptAccess::Write, caller.is_resp3);
+        let call = ScriptCall { access, form, is_resp3, key, source: &[], arguments }.encode();
+        check_size("arguments have", call.len(), caller.max_bytes)?;
+        let (condition, context) =
+            watched.map_or((Condition::Always, &[][..]), |it| (it.condition, &it.context));
+        let value = &ConditionalWrite::new(condition, Action::Script(&call)).encode();
+        let put = PutBody { key: key.unwrap_or_default(), context, value };
+        requests.send_conditional(id, put, None, Quorum::DEFAULT);
+        Ok(Task::Script(Box::new(ScriptTask::Steps { is_watched: watched.is_some() })))
+    }
+
+    /// Returns `None` after it has written the reply.
+    pub(super) fn prepare(
+        self,
+        caller: &Caller<'_>,
+        keyspace: KeyspaceId,
+        encoder: &mut Encoder<'_>,
+    ) -> Result<Option<PreparedScript>, String> {
+        let ScriptCommand { name, verb, key, arguments } = self;
+        let Some(cache) = (caller.scripts.find_cache)() else {
             return Err(format!(
                 "UNSUPPORTED ERR {name} is not supported: there are no scripts; use SET with NX or \
                  IFEQ, DELIFEQ, or MULTI on one key, or turn on resp.scripts"
             ));
         };
-        let can_write = (caller.scripts.authorize)(requests.keyspace, key)?;
+        let can_write = (caller.scripts.authorize)(keyspace, key)?;
         let (sha, source, access) = match verb {
             Verb::Run { source: sha, is_sha: true, access } => {
                 let (sha, source) = cache.get(sha).ok_or("NOSCRIPT No matching script.")?;
@@ -156,6 +256,10 @@ impl<'a> ScriptCommand<'a> {
                 check_size("text has", source.len(), MAX_SOURCE_BYTES)?;
                 if source.starts_with(b"#!") {
                     return Err(describe_script_refusal("scripts have no line `#!`: remove it"));
+                }
+                if access == ScriptAccess::None {
+                    cache.load(source);
+                    (caller.scripts.on_load)();
                 }
                 (cache.add(source), source.into(), access)
             }
@@ -171,18 +275,14 @@ impl<'a> ScriptCommand<'a> {
                 encoder.write_simple("OK");
                 return Ok(None);
             }
+            Verb::Steps { .. } => return Err("FAILED ERR nested steps: report this bug".to_owned()),
         };
         let is_denied = access == ScriptAccess::Write && !can_write;
         let access = if is_denied { ScriptAccess::ReadByRights } else { access };
-        let call =
-            ScriptCall { access, is_resp3: caller.is_resp3, key, source: &source, arguments }
-                .encode();
+        let (form, is_resp3) = (ScriptForm::Lua, caller.is_resp3);
+        let call = ScriptCall { access, form, is_resp3, key, source: &source, arguments }.encode();
         check_size("text and arguments have", call.len(), caller.max_bytes)?;
-        let value = &ConditionalWrite::new(Condition::Always, Action::Script(&call)).encode();
-        // Any limit on keys allows one byte, which is enough to spread the scripts without a key.
-        let put = PutBody { key: key.unwrap_or(&sha[..1]), context: &[], value };
-        requests.send_conditional(id, put, None, Quorum::DEFAULT);
-        Ok(Some(Task::Script(Box::new(ScriptTask { cache, sha }))))
+        Ok(Some(PreparedScript { call, cache, sha }))
     }
 }
 
@@ -193,23 +293,29 @@ fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), String> {
 }
 
 #[derive(Debug)]
-pub(super) struct ScriptTask {
-    cache: Arc<ScriptCache>,
-    sha: Sha,
+pub(super) enum ScriptTask {
+    Lua { cache: Arc<ScriptCache>, sha: Sha },
+    Steps { is_watched: bool },
 }
 
 impl ScriptTask {
     /// A text is cached before it is compiled, so that the next command of a pipeline finds it.
     pub(super) fn on_reply(&self, reply: &ReplyFrame<'_>) {
-        if reply.body.starts_with(COMPILE_ERROR) {
-            self.cache.remove(&self.sha);
+        if let ScriptTask::Lua { cache, sha } = self
+            && reply.body.starts_with(COMPILE_ERROR)
+        {
+            cache.remove(sha);
         }
     }
 
     pub(super) fn write_reply(&self, last: &ReplyFrame<'_>, encoder: &mut Encoder<'_>) {
-        let Status::Error(code) = last.header.status else {
-            return encoder.out.extend_from_slice(last.body);
-        };
-        encoder.write_error(&format_error(code, last.body));
+        match (last.header.status, self) {
+            (Status::Error(code), _) => encoder.write_error(&format_error(code, last.body)),
+            // A false condition has the reply of a conditional write, which begins with 0.
+            (_, ScriptTask::Steps { is_watched: true }) if last.body.first() == Some(&0) => {
+                encoder.write_null_array()
+            }
+            _ => encoder.out.extend_from_slice(last.body),
+        }
     }
 }

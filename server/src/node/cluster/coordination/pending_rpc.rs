@@ -54,6 +54,10 @@ pub enum RpcPurpose {
     Command(u64),
     /// Tells another node where Redis clients reach this one; with the revision of that message.
     Advertisement(u64),
+    /// The loaded scripts with a lower number.
+    Scripts {
+        end: u64,
+    },
     /// Checks whether a data core of another node serves a new keyspace.
     KeyspaceCheck {
         keyspace: KeyspaceId,
@@ -122,6 +126,7 @@ impl PendingRpc {
             | RpcPurpose::Inventory(_)
             | RpcPurpose::Command(_)
             | RpcPurpose::Advertisement(_)
+            | RpcPurpose::Scripts { .. }
             | RpcPurpose::KeyspaceCheck { .. } => age >= BACKGROUND_RPC_TIMEOUT,
             RpcPurpose::HintDelivery(delivery) => {
                 let seconds = delivery.object.len() / SLOWEST_NETWORK_BYTES_PER_SECOND;

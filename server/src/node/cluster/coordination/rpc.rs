@@ -434,6 +434,7 @@ impl<E: NodeEnv> Coordination<E> {
             | RpcPurpose::Inventory(_)
             | RpcPurpose::Command(_)
             | RpcPurpose::Advertisement(_)
+            | RpcPurpose::Scripts { .. }
             | RpcPurpose::KeyspaceCheck { .. }) => {
                 self.events.push_back(CoordinationEvent::Response { from, purpose, response });
             }

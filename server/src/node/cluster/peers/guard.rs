@@ -22,13 +22,13 @@ const FIRST_EPOCH: Epoch = Epoch(1);
 
 const OLDER_CLUSTER: &str = "members of an older cluster of this name expect one of theirs at this \
     address, so this node serves nothing: restart it on its data directory (is the volume \
-    mounted?), or on an empty one with --join and --replace; if the new cluster is intended, stop \
+    mounted?), or on an empty one with --join; if the new cluster is intended, stop \
     the older members and restart this node";
 const COPY: &str = "this node runs on a copy of the data directory of a running member and serves \
     nothing: stop it; `coronet cluster detach` makes copies a cluster of their own";
 const REPLACED: &str = "this node was replaced, and its data directory lacks the later writes, so \
     it serves nothing: stop it, or start it on an empty one with --join; if the replacement is \
-    lost, see \"Old disk\" in docs/operating/OPERATIONS.md";
+    lost, see \"An old disk\" in docs/operating/DAMAGE.md";
 const OTHER_SECRET: &str = "the cluster has another cluster.context_secret or cluster.name, so \
     this node does not join it: restart it with the settings of the other nodes";
 const BYPASSED: &str = "the other nodes have founded a new topology log without a change that this \
@@ -289,6 +289,6 @@ impl IdentityGuard {
 }
 
 /// A converted cluster has no origin.
-fn has_topology(handshake: &PeerHandshake) -> bool {
+pub(super) fn has_topology(handshake: &PeerHandshake) -> bool {
     handshake.origin != 0 || handshake.epoch >= FIRST_EPOCH
 }

@@ -154,9 +154,17 @@ impl Connection {
     /// The front end needs no HELLO: its limits are those of this node.
     pub fn with_front_end(now: Nanos, front_end: FrontEnd) -> Self {
         let mut conn = Connection::new(now);
-        conn.front_end = Some(Box::new(front_end));
-        conn.has_greeted = true;
+        conn.adopt_front_end(front_end);
         conn
+    }
+
+    /// Only before the first request.
+    pub fn adopt_front_end(&mut self, mut front_end: FrontEnd) {
+        if let Some(session) = &self.session {
+            front_end.require_login(session.user().is_some());
+        }
+        self.front_end = Some(Box::new(front_end));
+        self.has_greeted = true;
     }
 
     /// `welcome`: the reply frame.

@@ -34,7 +34,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::{Credentials, Request};
 use coronet_net::{ReplyHeader, RequestFlags, RequestHeader};
-use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite, ScriptCall};
 
 use crate::node::access::{ClientOrigin, PasswordVerdict, UserDirectory};
 use crate::node::counters::count;
@@ -144,7 +144,9 @@ impl<E: NodeEnv> Connections<E> {
             Request::Put(put) if header.flags.contains(RequestFlags::LINEARIZABLE) => {
                 let write = ConditionalWrite::decode(put.value).filter(|_| conn.is_redis());
                 // The front end has called `authorize_script`.
-                if write.is_some_and(|it| matches!(it.action, Action::Script(_))) {
+                if let Some(Action::Script(call)) = write.map(|it| it.action)
+                    && ScriptCall::decode(call).is_some_and(|it| it.has_lua())
+                {
                     return Ok(());
                 }
                 authorize(request)?;

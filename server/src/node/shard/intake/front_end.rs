@@ -6,6 +6,7 @@ use coronet_net::front_end::view::Topic;
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 
 use super::Intake;
+use crate::node::message::RespNews;
 use crate::node::shard::connections::Connection;
 use crate::node::{ConnId, NodeEnv};
 
@@ -21,6 +22,21 @@ impl<E: NodeEnv> Intake<E> {
             front_end.hold_commands();
         }
         front_end
+    }
+
+    /// CLUSTER names the port of the binary protocol, so a Redis command there is from a cluster client.
+    #[cold]
+    pub(super) fn recognize_cluster_client(&self, conn: &mut Connection, bytes: &[u8], now: Nanos) {
+        if FrontEndProtocol::is_redis_command(bytes)
+            && conn.output.is_empty()
+            && self.resp.view().is_some_and(|view| view.serving.is_some())
+        {
+            let mut front_end = self.new_front_end(FrontEndProtocol::Resp);
+            front_end.serve_cluster_client();
+            conn.adopt_front_end(front_end);
+            conn.is_closing |= self.stalls.has_backlog(now);
+            self.resp.record_cluster_client();
+        }
     }
 
     /// Executes whole requests from the front of `bytes`, and requests triggered by earlier
@@ -51,6 +67,7 @@ impl<E: NodeEnv> Intake<E> {
                         .view()
                         .filter(|_| conn.session.as_ref().is_none_or(|it| it.can_read_stats())),
                     Topic::Nodes => self.resp.view().inspect(|_| self.resp.record_cluster_client()),
+                    Topic::Shares => self.resp.view(),
                 };
                 let authorize = |keyspace, key: Option<&[u8]>| {
                     self.connections
@@ -62,7 +79,12 @@ impl<E: NodeEnv> Intake<E> {
                     context,
                     &find_order,
                     &find_view,
-                    NodeScripts { find_cache: &|| self.resp.scripts(), authorize: &authorize },
+                    NodeScripts {
+                        find_cache: &|| self.resp.scripts(),
+                        authorize: &authorize,
+                        has_steps: &|| self.resp.has_steps(),
+                        on_load: &|| self.context.send_resp_news(RespNews::ScriptLoaded),
+                    },
                 );
                 at += used;
                 if used == 0 && !front_end.has_frames() {

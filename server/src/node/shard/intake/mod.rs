@@ -177,6 +177,9 @@ impl<E: NodeEnv> Intake<E> {
     /// Executes whole requests from the front of `bytes`, and skips refused ones. Returns how many
     /// bytes were used.
     fn execute_input(&self, conn: &mut Connection, id: ConnId, bytes: &[u8], now: Nanos) -> usize {
+        if !conn.has_greeted {
+            self.recognize_cluster_client(conn, bytes, now);
+        }
         let counters = self.context.counters();
         let (old_refusals, old_requests) = (counters.requests_shed.get(), counters.requests.get());
         let (mut at, mut refused_uploads) = (0, 0);

@@ -9,7 +9,8 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::front_end::FrontEnd;
 use coronet_net::front_end::script::ScriptCache;
-use coronet_net::front_end::view::{CommandCounts, Figures, KeySample, NodeView};
+use coronet_net::front_end::view::{CommandCounts, Figures, KeySample, NodeView, Refusals};
+use coronet_ring::topology::ClusterVersion;
 
 use crate::node::NodeEnv;
 use crate::node::message::RespNews;
@@ -28,6 +29,7 @@ pub(in crate::node::shard) struct RespClients<E: NodeEnv> {
     /// `None` if scripts are off.
     scripts: RefCell<Option<Arc<ScriptCache>>>,
     counts: Cell<CommandCounts>,
+    refusals: RefCell<BTreeMap<&'static str, Refusals>>,
     next_report: Cell<Nanos>,
     has_cluster_client: Cell<bool>,
     is_held: Cell<bool>,
@@ -41,6 +43,7 @@ impl<E: NodeEnv> RespClients<E> {
             view: RefCell::default(),
             scripts: RefCell::new(Some(Arc::default())),
             counts: Cell::default(),
+            refusals: RefCell::default(),
             next_report: Cell::default(),
             has_cluster_client: Cell::new(false),
             is_held: Cell::new(false),
@@ -63,6 +66,14 @@ impl<E: NodeEnv> RespClients<E> {
         self.scripts.borrow().clone()
     }
 
+    pub(super) fn has_steps(&self) -> bool {
+        self.context.is_alone()
+            || self
+                .context
+                .topology()
+                .is_some_and(|it| it.cluster_version() >= ClusterVersion::STEPS)
+    }
+
     pub(super) fn record_cluster_client(&self) {
         if !self.has_cluster_client.replace(true) {
             self.context.send_resp_news(RespNews::ClusterClient);
@@ -71,7 +82,10 @@ impl<E: NodeEnv> RespClients<E> {
 
     #[inline]
     pub(super) fn count_commands(&self, front_end: &mut FrontEnd) {
-        if let Some(mut counts) = front_end.take_counts() {
+        if let Some((mut counts, refusals)) = front_end.take_counts() {
+            for (name, new) in refusals {
+                new.add_to(&mut self.refusals.borrow_mut(), name);
+            }
             counts.add(self.counts.get());
             self.counts.set(counts);
         }
@@ -95,6 +109,7 @@ impl<E: NodeEnv> RespClients<E> {
             bytes_received: counters.bytes_received.get(),
             bytes_sent: counters.bytes_sent.get(),
             databases,
+            refusals: self.refusals.borrow().clone(),
         };
         self.context.send_resp_news(RespNews::Figures(self.context.me(), figures));
     }

@@ -60,6 +60,11 @@ impl<E: NodeEnv> Stalls<E> {
     /// Whether a new connection may have been waiting since a stall.
     pub(super) fn is_recent(&self, now: Nanos) -> bool {
         self.detect(now);
+        self.has_backlog(now)
+    }
+
+    /// Like [`Self::is_recent`], after [`Self::detect`].
+    pub(super) fn has_backlog(&self, now: Nanos) -> bool {
         now < self.backlog_until.get()
     }
 

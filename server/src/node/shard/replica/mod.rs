@@ -204,6 +204,10 @@ impl<E: NodeEnv> Replica<E> {
                 self.context.send_resp_news(RespNews::Advertisement(*advertisement));
                 self.context.send_reply(rpc_id, Reply::Stored);
             }
+            Call::LoadScripts(texts) => {
+                self.context.send_resp_news(RespNews::Scripts(texts));
+                self.context.send_reply(rpc_id, Reply::Stored);
+            }
             Call::Compact { starts } => {
                 if starts {
                     self.compactions.start(self.context.env(), &keyspace);

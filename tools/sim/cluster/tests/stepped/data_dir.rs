@@ -229,6 +229,23 @@ fn node_stops_and_starts_on_a_disk_without_a_free_block() {
 }
 
 #[test]
+fn change_of_cores_on_a_full_disk_names_the_space_that_suffices() {
+    let TestDir { sim, env } = TestDir::new();
+    sim.block_on(async {
+        write_keys(&env, &open_data_dir(&env, 2).await.unwrap(), 0, KEYS).await;
+        let used = env.disk().used();
+        limit_disk(&env, Some(used));
+        let Err(DataDirError::NoRoomForCores { from: 2, to: 1, needed_bytes }) =
+            open_data_dir(&env, 1).await
+        else {
+            panic!("the error does not name the change");
+        };
+        limit_disk(&env, Some(used + needed_bytes));
+        check_keys(&env, &open_data_dir(&env, 1).await.unwrap(), KEYS).await;
+    });
+}
+
+#[test]
 fn wal_outlasts_a_full_disk_that_copies_on_write() {
     let sim = Sim::new(6);
     let env = sim.node_env("a");

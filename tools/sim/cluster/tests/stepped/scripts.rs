@@ -5,7 +5,9 @@ use std::time::Duration;
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{ErrorCode, RequestFlags, RequestHeader, Status};
-use coronet_ring::consensus::{Action, Condition, ConditionalWrite, ScriptAccess, ScriptCall};
+use coronet_ring::consensus::{
+    Action, Condition, ConditionalWrite, ScriptAccess, ScriptCall, ScriptForm,
+};
 use coronet_server::node::ConnKind;
 
 use crate::stepped::support::{Conn, TestNode};
@@ -51,6 +53,66 @@ fn refused_script_changes_nothing_and_a_failed_one_retains_its_writes() {
     assert_eq!(conn.exchange_text("EXISTS k\r\n"), ":0\r\n");
     assert!(eval(&conn, "redis.call('incr', 'k') error('x')").starts_with("-ERR user_script:1: x"));
     assert_eq!(conn.exchange_text("GET k\r\n"), "$1\r\n1\r\n");
+}
+
+/// Returns the reply to EXEC, with spaces for the ends of lines.
+fn run_transaction(conn: &Conn<'_>, commands: &[&str]) -> String {
+    let replies = conn.exchange_text(format!("MULTI\r\n{}\r\nEXEC\r\n", commands.join("\r\n")));
+    replies.rsplit("+QUEUED\r\n").next().unwrap().trim_end().replace("\r\n", " ")
+}
+
+#[test]
+fn scripts_and_commands_on_one_key_take_effect_together_or_not_at_all() {
+    let node = TestNode::new(2);
+    let conn = connect(&node);
+    let count = "EVAL return(redis.call(ARGV[1],KEYS[1])) 1 k INCR";
+    let unknown = format!("EVALSHA {} 1 k", "0".repeat(40));
+    assert_eq!(
+        run_transaction(
+            &conn,
+            &[count, count, "EXPIRE k 60", "PING", &unknown, "APPEND k 0", "TTL k"]
+        ),
+        "*7 :1 :2 :1 +PONG -NOSCRIPT No matching script. :2 :60"
+    );
+    assert!(
+        run_transaction(&conn, &[count, "DEL k", "EVAL return(cjson.x) 1 k"]).starts_with(REFUSAL)
+    );
+    assert!(run_transaction(&conn, &[count; 1025]).contains("the limit for one key is 1024"));
+    for (between, expected) in [("SET k 20", "*-1"), ("PING", "*1 :21")] {
+        conn.exchange_text("WATCH k\r\n");
+        connect(&node).exchange_text(format!("{between}\r\n"));
+        assert_eq!(run_transaction(&conn, &[count]), expected);
+    }
+    let other = &count.replace(" k ", " other ");
+    assert_eq!(run_transaction(&conn, &[count, other, count]), "*3 :22 :1 :23");
+    assert!(run_transaction(&conn, &[count, "DECR other"]).starts_with("-EXECABORT"));
+}
+
+#[test]
+fn each_member_is_popped_once_and_all_can_be_drawn() {
+    let node = TestNode::new(1);
+    let conn = connect(&node);
+    let list_members = |pipeline: String| {
+        let replies = conn.exchange_text(pipeline);
+        let mut members =
+            Vec::from_iter(replies.lines().filter(|it| it.starts_with('m')).map(str::to_owned));
+        members.sort();
+        members
+    };
+    conn.exchange_text("SADD s m1 m2 m3 m4\r\n");
+    for pipeline in ["SRANDMEMBER s\r\n".repeat(100), "SRANDMEMBER s -100\r\n".to_owned()] {
+        let mut drawn = list_members(pipeline);
+        assert_eq!(drawn.len(), 100);
+        drawn.dedup();
+        assert_eq!(drawn.len(), 4);
+    }
+    assert!(conn.exchange_text("SRANDMEMBER s -100000\r\n").starts_with("-UNSUPPORTED"));
+    assert_eq!(list_members("SRANDMEMBER s 9\r\n".to_owned()).len(), 4);
+    assert_eq!(
+        list_members("SPOP s\r\nSPOP s 2\r\nSPOP s 9\r\n".to_owned()),
+        ["m1", "m2", "m3", "m4"]
+    );
+    assert_eq!(conn.exchange_text("SPOP s\r\nEXISTS s\r\n"), "$-1\r\n:0\r\n");
 }
 
 #[test]
@@ -107,6 +169,7 @@ fn binary_client_cannot_send_a_script() {
     let (redis, conn) = (connect(&node), node.connect_client(0));
     let call = ScriptCall {
         access: ScriptAccess::Write,
+        form: ScriptForm::Lua,
         is_resp3: false,
         key: Some(b"k"),
         source: b"redis.call('incr', 'k')",

@@ -26,11 +26,7 @@ func useKey(client *redis.ClusterClient, key, value string) error {
 }
 
 func main() {
-	options := &redis.ClusterOptions{}
-	for _, port := range os.Args[2:] {
-		options.Addrs = append(options.Addrs, "127.0.0.1:"+port)
-	}
-	client := redis.NewClusterClient(options)
+	client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: os.Args[2:]})
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		results := make(chan error)
 		for key := range keys {

@@ -20,7 +20,7 @@ public class Load {
   }
 
   public static void main(String[] args) throws Exception {
-    var nodes = Arrays.stream(args).skip(1).map(port -> RedisURI.create("redis://127.0.0.1:" + port)).toList();
+    var nodes = Arrays.stream(args).skip(1).map(address -> RedisURI.create("redis://" + address)).toList();
     var client = RedisClusterClient.create(nodes).connect().sync();
     var pool = Executors.newFixedThreadPool(12);
     for (var lines = new Scanner(System.in); lines.hasNextLine(); ) {

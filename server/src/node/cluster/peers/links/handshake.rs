@@ -11,7 +11,7 @@ use coronet_ring::{NodeId, Topology};
 use super::{LinkEvent, PeerLinks};
 use crate::node::ConnId;
 use crate::node::access::{ClientOrigin, Impersonation, Principal};
-use crate::node::cluster::peers::guard::{IdentityGuard, StoredIdentity};
+use crate::node::cluster::peers::guard::{IdentityGuard, StoredIdentity, has_topology};
 use crate::node::cluster::peers::link::{LinkDirection, PeerLink};
 use crate::node::cluster::peers::refusal::Refusal;
 
@@ -43,6 +43,10 @@ impl PeerLinks {
 
     pub fn guard_identity(&mut self, stored: StoredIdentity) {
         self.guard = Some(Box::new(IdentityGuard::new(stored, self.handshake.epoch)));
+    }
+
+    pub fn set_client_address(&mut self, address: &str) {
+        address.clone_into(&mut self.client_address);
     }
 
     pub fn set_context_key(&mut self, key: u64) {
@@ -126,6 +130,11 @@ impl PeerLinks {
     /// The first frame of a node that has dialed this one.
     pub(super) fn on_inbound_handshake(&mut self, conn: ConnId, body: &[u8]) {
         let peer = self.check_handshake(conn, body);
+        let is_member =
+            has_topology(&self.handshake) && self.find_bar().is_none() && !self.is_rejected();
+        // A node with an empty directory asks so where it can join.
+        let contact =
+            if body.is_empty() && is_member { self.client_address.as_bytes() } else { &[] };
         let Some(link) = self.links.get_mut(&conn) else { return };
         match peer {
             Ok(peer) => {
@@ -141,7 +150,10 @@ impl PeerLinks {
                 self.events.push_back(LinkEvent::InboundUp(peer.node));
             }
             Err(error) => {
-                link.write_frame(FrameKind::Refused, |into| error.write(into));
+                link.write_frame(FrameKind::Refused, |into| {
+                    error.write(into);
+                    into.extend_from_slice(contact);
+                });
                 self.close(conn);
             }
         }

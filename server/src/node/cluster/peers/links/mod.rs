@@ -82,6 +82,8 @@ pub struct PeerLinks {
     is_rejected: bool,
     /// Only the primary lane has one; the other lanes follow its links.
     guard: Option<Box<IdentityGuard>>,
+    /// Where a node that wants to join fetches the view.
+    client_address: String,
 }
 
 impl PeerLinks {
@@ -98,6 +100,7 @@ impl PeerLinks {
             removals: Removals::default(),
             is_rejected: false,
             guard: None,
+            client_address: String::new(),
         }
     }
 
