@@ -48,7 +48,7 @@ pub enum DaemonError {
     Join { address: String, cause: String },
     #[error(
         "the data directory belongs to a standalone node, which cannot join a cluster; use an empty \
-         one, then copy the keys with `coronet load` or a client"
+         one, then copy the keys with `coronet export` and `coronet import`"
     )]
     JoinWithData,
     #[error(

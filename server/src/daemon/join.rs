@@ -17,6 +17,7 @@ use rustls::ClientConfig;
 use super::requirements::read_stored_identity;
 use super::{DaemonError, contact};
 use crate::config::Config;
+use crate::data_dir::Identity;
 use crate::inspect::FileKind;
 use crate::node::{ClusterError, StoredCluster};
 use crate::rt::log_line;
@@ -44,7 +45,7 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
     let is_founder = config.cluster.is_founder(config);
     let is_new = match dir.join(FileKind::ClusterView.name()) {
         path if path.exists() => is_unplaced(&path),
-        _ => !is_founder || !dir.join(FileKind::Identity.name()).exists(),
+        _ => !is_founder || !has_history(dir),
     };
     if !is_new || !config.cluster.is_clustered() {
         return Ok(None);
@@ -76,6 +77,13 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
         ));
     }
     Ok(Some(view))
+}
+
+/// Whether a directory without a view is that of a member, or of a release that stored none.
+fn has_history(dir: &Path) -> bool {
+    let identity = std::fs::read(dir.join(FileKind::Identity.name()));
+    identity.is_ok_and(|page| Identity::parse_current(&page).is_err())
+        || dir.join(FileKind::TopologyLog.name()).exists()
 }
 
 /// Whether the stored view is that of a node without data, which has waited in vain for a bootstrap.

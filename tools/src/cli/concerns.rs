@@ -24,7 +24,10 @@ impl Concerns {
     pub(super) fn of(client: &Client, topology: &Topology, reports: &[NodeReport]) -> Self {
         let mut concerns = Concerns::default();
         if !topology.missing.is_empty() {
-            let text = format!("start the initial nodes {}", topology.missing.join(", "));
+            let text = format!(
+                "start the initial nodes {}; if they run, read this node's log",
+                topology.missing.join(", ")
+            );
             concerns.push("not_bootstrapped", &text);
         }
         if topology.node(client.layout().node_id()).is_none() {

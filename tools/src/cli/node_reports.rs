@@ -54,11 +54,19 @@ impl NodeReport {
 
 /// In the order of `topology.nodes`.
 pub(super) async fn fetch_reports(contact: &Client, topology: &Topology) -> Vec<NodeReport> {
-    let reports = topology.nodes.iter().map(|node| assess_node(contact, node));
+    let reports = topology.nodes.iter().map(|node| assess_node(contact, node, topology));
     stream::iter(reports).buffered(MAX_CONCURRENT_REPORTS).collect().await
 }
 
-async fn assess_node(contact: &Client, node: &TopologyNode) -> NodeReport {
+async fn assess_node(contact: &Client, node: &TopologyNode, topology: &Topology) -> NodeReport {
+    if !node.alive && topology.nodes.iter().any(|it| it.alive && it.address == node.address) {
+        let text = format!(
+            "another node runs at the address of node {}; if a volume is not mounted there, mount it \
+             and restart; then run `coronet cluster commit`, which keeps the one that runs",
+            node.id
+        );
+        return NodeReport::from_concern("down", &text);
+    }
     if !node.alive {
         return NodeReport::from_concern("down", "the node is down; start, replace or remove it");
     }

@@ -144,6 +144,8 @@ fn listed_node_on_an_empty_disk_replaces_its_former_self_only_at_a_commit() {
     assert!(unmounted.read_log().contains("if its volume is not mounted"));
     wait_for_plan("replaces its former self");
     expect_failure(first, "cluster commit", 2, "--yes");
+    let status = run_coronet(first, &["status"]).stdout;
+    assert!(String::from_utf8_lossy(&status).contains("another node runs at the address"));
 
     unmounted.kill9();
     let mounted = fleet.start_node(2, "disk");
@@ -165,6 +167,18 @@ fn listed_node_on_an_empty_disk_replaces_its_former_self_only_at_a_commit() {
             run_coronet(&fleet.clients[2], &split_words(&line)).stdout == b"v"
         });
     }
+}
+
+#[test]
+fn empty_node_that_has_started_before_the_members_joins_at_its_restart() {
+    let (fleet, nodes) = Fleet::start();
+    nodes.into_iter().for_each(Server::kill9);
+    let early = fleet.start_node(2, "new");
+    let _members = [0, 1].map(|host| fleet.start_node(host, "disk"));
+    wait_until("the log has the advice", || early.read_log().contains("once it is restarted"));
+    early.kill9();
+    let _restarted = fleet.start_node(2, "new");
+    wait_until("the node serves", || run_coronet(&fleet.clients[2], &["get", "1"]).stdout == b"v");
 }
 
 #[test]

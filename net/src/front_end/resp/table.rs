@@ -139,7 +139,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
 const REFUSED_COMMANDS: &[(&str, &str)] = &[
     (
         "INCRBYFLOAT HINCRBYFLOAT SETRANGE SETBIT",
-        "use a script; or read the key, then use SET with IFEQ, or CORONET.PUT with the context",
+        "read the key, then use SET with IFEQ, or CORONET.PUT with the context",
     ),
     (
         "MSETNX RENAMENX COPY MOVE SMOVE SWAPDB",

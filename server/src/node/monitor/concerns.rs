@@ -78,15 +78,6 @@ fn check_users(cores: &[CoreReport]) -> Option<String> {
 
 fn check_members(cluster: &ClusterReport) -> Option<String> {
     let me = cluster.me.to_string();
-    let members = || cluster.members.iter();
-    let is_taken = |address| members().any(|it| it.reachable && it.address == address);
-    if let Some(former) = members().find(|it| !it.reachable && is_taken(it.address.as_str())) {
-        return Some(format!(
-            "another node runs at {} than before; mount its volume and restart it, or let it replace \
-             the former one with `coronet cluster commit`",
-            former.address
-        ));
-    }
     let missed = cluster.members.iter().filter(|member| !member.reachable && member.node != me);
     let addresses = missed.map(|member| member.address.as_str()).collect::<Vec<_>>().join(", ");
     (!addresses.is_empty())

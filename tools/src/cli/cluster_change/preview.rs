@@ -214,6 +214,10 @@ fn find_warnings(view: &ClusterView, plan: &ChangePlan) -> Vec<String> {
         };
         warnings.push(format!("{} {advice}", view.name(node.id)));
     }
+    for id in view.list_superseded().filter(|id| table.node(*id).is_none()) {
+        warnings
+            .push(format!("node {id}, which ran at {} without data, is forgotten", view.name(id)));
+    }
     let with_data = plan.target.nodes().iter().filter(|node| node.weight > 0).count();
     let counts = view.replicas.iter().map(|(keyspace, n)| plan.counts.get(keyspace).unwrap_or(n));
     if let Some(n) = counts.max().filter(|n| usize::from(**n) > with_data) {
