@@ -27,7 +27,7 @@ EVENT_BYTES = 24 + 1024
 MEMTABLE = LIFETIME * RATE * EVENT_BYTES // 72
 MAX_WRITES, MAX_SPACE = 3, 1.3
 FIFO = f"fifo(ttl={LIFETIME}s)"
-# One flush each, so that no window is compacted.
+# About one flush each. They leave more runs than the policy allows.
 SHORT_WINDOWS = f"fifo(ttl={LIFETIME}s,window={LIFETIME * 1000 // 60}ms)"
 BOUNDED = f"bounded(level1={12 * MEMTABLE},table={MEMTABLE})"
 # Settings, and the compressible percentage of a value.

@@ -11,7 +11,7 @@ use crate::common::exit::CliError;
 pub struct KeyArg {
     /// Put `--` before a key that starts with a dash.
     #[arg(allow_negative_numbers = true)]
-    key: OsString,
+    pub key: OsString,
     /// Read %XX in the key as a byte, as `ls --escaped` prints it.
     #[arg(long, short)]
     escaped: bool,

@@ -159,10 +159,11 @@ fn interrupted_load_prints_its_summary() {
 fn shell_script_remembers_its_keyspace_and_ends_at_a_failure() {
     let (_scratch, server) = start_node();
     run_line(&server.addr, "keyspace create carts --compaction fifo(max=1GB)");
-    let script = "use carts\n# note\nput 'a b' \"c d\"\nget a\\ b\nuse default\nget 'a b'\nping\n";
+    let script = "use carts\n# note\nput 'a b' \"c d\"\nget a\\ b\nput e f\nget e\n\
+                  use default\nget 'a b'\nping\n";
     let output = pipe_input(&server.addr, "shell", script);
     assert_eq!(output.status.code(), Some(3));
-    assert_eq!(output.stdout, b"c d");
+    assert_eq!(output.stdout, b"c df");
 }
 
 #[test]

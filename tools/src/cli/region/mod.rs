@@ -151,7 +151,8 @@ async fn add_region(
     if partner.cluster_version() < ClusterVersion::OLDEST {
         let version = partner.cluster_version();
         return Err(CliError::usage(format!(
-            "{addresses} has cluster version {version}: upgrade it first"
+            "{addresses} has cluster version {version}: upgrade it first, or try again if it \
+             has only just been founded"
         )));
     }
     home.check_partitions(&partner)?;

@@ -17,6 +17,8 @@ const INTERRUPT_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Session {
     /// Has only the commands on keys, and of the global options only `--keyspace`.
     parser: clap::Command,
+    /// `get KEY` without options. Parsing it again would be a third of its cost.
+    plain_get: Command,
     /// With the name of its keyspace.
     client: Option<(Client, String)>,
     runtime: Runtime,
@@ -28,12 +30,15 @@ impl Session {
     pub fn new() -> Result<Self, CliError> {
         let all = CliArgs::command();
         let names = ["put", "get", "mget", "delete", "mutate", "ls"];
-        let parser = clap::Command::new("coronet")
+        let mut parser = clap::Command::new("coronet")
             .no_binary_name(true)
             .args(all.get_arguments().filter(|arg| arg.get_id() == "in_keyspace"))
             .subcommands(names.iter().filter_map(|name| all.find_subcommand(name)));
+        let (plain_get, _) = parse_line(&mut parser, &["get", "KEY"].map(String::from))
+            .expect("`get` needs only a key");
         Ok(Session {
             parser,
+            plain_get,
             client: None,
             runtime: start_runtime()?,
             is_interrupted: Arc::default(),
@@ -43,15 +48,19 @@ impl Session {
     /// `None` if the line needs a process of its own: for another command, another login, the help,
     /// an error in its arguments, or a value from standard input.
     pub fn try_execute(&mut self, words: &[String], addr: &str, keyspace: &str) -> Option<Exit> {
-        let mut matches = self.parser.try_get_matches_from_mut(words).ok()?;
-        let is_given = global_options::is_given(&matches, "in_keyspace");
-        let given = matches.remove_one::<String>("in_keyspace").filter(|_| is_given);
-        let keyspace = given.as_deref().unwrap_or(keyspace);
-        let command = Command::from_arg_matches_mut(&mut matches).ok()?;
-        if command.takes_value_from_input() {
-            return None;
-        }
-        let request = key_commands::find_request(&command)?;
+        let parsed;
+        let (command, given) = match (words, &mut self.plain_get) {
+            ([verb, key], Command::Get(args)) if verb == "get" && !key.starts_with('-') => {
+                args.key.key = key.into();
+                (&self.plain_get, None)
+            }
+            _ => {
+                parsed = parse_line(&mut self.parser, words)?;
+                (&parsed.0, parsed.1.as_deref())
+            }
+        };
+        let keyspace = given.unwrap_or(keyspace);
+        let request = key_commands::find_request(command)?;
         let Session { client: kept, runtime, is_interrupted, .. } = self;
         let run = async {
             let client = match kept.take() {
@@ -59,7 +68,7 @@ impl Session {
                 Some((client, _)) => client.keyspace(keyspace),
                 None => client::connect_for(addr, request).await?.keyspace(keyspace),
             };
-            key_commands::run(&kept.insert((client, keyspace.to_owned())).0, &command).await
+            key_commands::run(&kept.insert((client, keyspace.to_owned())).0, command).await
         };
         is_interrupted.store(false, Ordering::Relaxed);
         let interruption = async {
@@ -73,4 +82,13 @@ impl Session {
         });
         Some(result.unwrap_or_else(report_error))
     }
+}
+
+/// Returns the command, and the keyspace if the line names one.
+fn parse_line(parser: &mut clap::Command, words: &[String]) -> Option<(Command, Option<String>)> {
+    let mut matches = parser.try_get_matches_from_mut(words).ok()?;
+    let is_given = global_options::is_given(&matches, "in_keyspace");
+    let keyspace = matches.remove_one::<String>("in_keyspace").filter(|_| is_given);
+    let command = Command::from_arg_matches_mut(&mut matches).ok()?;
+    (!command.takes_value_from_input()).then_some((command, keyspace))
 }
