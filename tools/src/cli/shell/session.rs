@@ -34,8 +34,10 @@ impl Session {
             .no_binary_name(true)
             .args(all.get_arguments().filter(|arg| arg.get_id() == "in_keyspace"))
             .subcommands(names.iter().filter_map(|name| all.find_subcommand(name)));
-        let (plain_get, _) = parse_line(&mut parser, &["get", "KEY"].map(String::from))
-            .expect("`get` needs only a key");
+        let Some((plain_get, _)) = parse_line(&mut parser, &["get", "KEY"].map(String::from))
+        else {
+            unreachable!("`get` needs only a key")
+        };
         Ok(Session {
             parser,
             plain_get,

@@ -6,8 +6,7 @@
 //! new incarnation. An object that expired, was collected or dropped by FIFO compaction is not a
 //! lost write.
 //!
-//! The new incarnation need not be durable: the data directory is not marked as cleanly shut down,
-//! so the next start draws another one.
+//! The new incarnation need not be durable, because each start draws another one.
 
 use coronet_lsm::Millis;
 use coronet_probe::{Bug, Mark, mark, seeded};
