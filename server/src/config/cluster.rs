@@ -96,16 +96,18 @@ impl ClusterSettings {
     }
 
     /// For a node that listens on all interfaces: its entry in the list, or else the address from which
-    /// it reaches the listed nodes.
+    /// it reaches the listed nodes or `cluster.join`.
     pub(super) fn find_own_address(&self, listening: SocketAddr) -> Option<PeerAddress> {
         let routes = Vec::from_iter(self.initial_nodes.iter().flat_map(|node| {
             let targets = node.to_string().to_socket_addrs().into_iter().flatten();
             targets.filter_map(move |target| Some((node, target, find_source(listening, target)?)))
         }));
-        match routes.iter().find(|(_, target, source)| target == source) {
-            Some((node, ..)) => Some((*node).clone()),
-            None => routes.first().map(|(.., source)| (*source).into()),
+        if let Some((node, ..)) = routes.iter().find(|(_, target, source)| target == source) {
+            return Some((*node).clone());
         }
+        let contacts = self.join.iter().flat_map(|it| it.to_socket_addrs().into_iter().flatten());
+        let to_contacts = contacts.filter_map(|target| find_source(listening, target));
+        routes.iter().map(|(.., source)| *source).chain(to_contacts).next().map(Into::into)
     }
 
     /// N of keyspaces that do not set it. While there are fewer than N nodes, keys get one replica
@@ -321,6 +323,10 @@ mod tests {
         let find =
             |port| settings.find_own_address(([0, 0, 0, 0], port).into()).unwrap().to_string();
         assert_eq!([1, 2, 3].map(find), ["127.0.0.1:1", "localhost:2", "127.0.0.1:3"]);
+        let joining =
+            ClusterSettings { join: Some("127.0.0.1:1".to_owned()), ..ClusterSettings::default() };
+        let own = joining.find_own_address(([0, 0, 0, 0], 2).into());
+        assert_eq!(own.unwrap().to_string(), "127.0.0.1:2");
     }
 
     #[test]
