@@ -206,8 +206,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         .help("Log to this file instead of standard error. SIGHUP reopens it."),
     Setting::new("shutdown.delay", |c, v| set_field(&mut c.shutdown_delay, read_duration(v)))
         .auto("10 s")
-        .help("How long a node behind a load balancer still serves after SIGTERM. auto is 10 s, \
-               or 70 s on a node with Redis cluster clients."),
+        .help("How long a node behind a load balancer or with Redis cluster clients still serves \
+               after SIGTERM. auto is 10 s."),
     super::resp::CONSISTENCY,
     super::resp::DATABASES,
     super::resp::SCRIPTS,
