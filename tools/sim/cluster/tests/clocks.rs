@@ -1,33 +1,25 @@
 //! Three simulated nodes with wrong clocks.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::Options;
 use coronet_lsm::env::Env;
-use coronet_net::codec::{GetReply, PutBody, PutReply, Request};
+use coronet_net::codec::{GetReply, PutReply, Request};
 use coronet_net::report::ReportKind;
 use coronet_net::{Op, Quorum, RequestFlags, RequestHeader, Status};
 use coronet_ring::{CoreId, Expiry};
-use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::DataDirOptions;
-use coronet_server::node::BlindWrites;
 use coronet_sim::{Sim, SimEnv};
 use coronet_sim_cluster::peer_network::{NetworkConditions, PeerNetwork};
 use coronet_sim_cluster::record::Recorder;
 use coronet_sim_cluster::{Client, Membership, Reply, SimNode};
 
+use crate::identity::{build_membership, to_address, with_initial};
+use crate::support::build_put;
+
 const HOUR: i64 = 3_600_000_000;
-pub const NETWORK: NetworkConditions = NetworkConditions {
-    delay: 50,
-    late: 1_000,
-    late_factor: 10,
-    reset: 0,
-    corrupt: 0,
-    bandwidth: None,
-};
 
 struct World {
     sim: Sim,
@@ -38,17 +30,14 @@ struct World {
     nodes: Vec<SimNode>,
 }
 
-fn list_addresses() -> [SocketAddr; 3] {
-    [1, 2, 3].map(|n| ([10, 0, 0, n], 4721).into())
-}
-
 impl World {
     fn start(offsets: [i64; 3]) -> World {
         let sim = Sim::new(1);
         let clients = sim.node_env("clients");
         let recorder = Recorder::new(clients.clone(), false);
+        let (addresses, conditions) = ([0, 1, 2].map(to_address), NetworkConditions::DATA_CENTER);
         let network =
-            PeerNetwork::new(clients.clone(), sim.rng(), &list_addresses(), NETWORK, &recorder);
+            PeerNetwork::new(clients.clone(), sim.rng(), &addresses, conditions, &recorder);
         let hosts = ["a", "b", "c"].map(|name| sim.node_env(name));
         let mut world = World { sim, clients, network, hosts, nodes: Vec::new() };
         world.set_clocks(offsets, 0);
@@ -58,17 +47,9 @@ impl World {
     }
 
     fn start_node(&self, host: usize) -> SimNode {
-        let initial_nodes = list_addresses().into_iter().map(Into::into).collect();
         let membership = Membership {
-            peer_network: Rc::clone(&self.network),
-            host,
-            settings: ClusterSettings { initial_nodes, ..ClusterSettings::default() },
-            address: list_addresses()[host],
-            joined_view: None,
-            blind_writes: BlindWrites::Replace,
-            max_value_bytes: 1024,
             control_cores: 2,
-            cpu_model: None,
+            ..build_membership(&self.network, host, with_initial(&[0, 1, 2]))
         };
         let engine = Options { max_key_bytes: 65 << 10, ..Options::tiny() };
         let options = DataDirOptions { cores: 2, partitions: 16, engine };
@@ -101,7 +82,7 @@ impl World {
             ..RequestHeader::new(Op::Put, 0)
         };
         header.flags.set(RequestFlags::LIFETIME, true);
-        let reply = self.call(host, &Request::Put(PutBody { key, context: b"", value }), header);
+        let reply = self.call(host, &build_put(key, value), header);
         let stamp = PutReply::decode(&reply.body).unwrap().hlc;
         stamp.micros().abs_diff(self.clients.wall_micros()) / 1_000_000
     }

@@ -58,6 +58,17 @@ fn check_seed(seed: u64) -> Report {
     report
 }
 
+#[track_caller]
+fn assert_passes(seed: u64, options: &Options) -> Report {
+    let report = run(seed, options);
+    assert!(
+        report.violations.is_empty(),
+        "seed {seed}, {options:?}:\n{}",
+        report.violations.join("\n")
+    );
+    report
+}
+
 #[test]
 #[ignore = "simulates many histories"]
 fn clusters_pass_all_checkers_and_coverage_marks() {
@@ -89,12 +100,7 @@ fn nodes_go_forward_and_back_under_faults_until_the_version_is_raised() {
     map_seeds(0..16, |seed| {
         let report = upgrade::run(seed);
         println!("seed {seed}: {} writes, {} faults", report.acknowledged, report.faults);
-        assert!(
-            report.violations.is_empty(),
-            "{}\n{}",
-            report.setting,
-            report.violations.join("\n")
-        );
+        assert_eq!(report.violations, Vec::<String>::new(), "{}", report.setting);
     });
 }
 
@@ -106,8 +112,7 @@ fn deleted_queue_items_are_collected_and_never_return() {
         let repair_interval = (seed > 0).then_some(3);
         let nodes = Some(3 + seed as usize % 2);
         let options = Options { is_queue: true, nodes, repair_interval, ..Options::default() };
-        let report = run(seed, &options);
-        assert!(report.violations.is_empty(), "{options:?}\n{}", report.violations.join("\n"));
+        let report = assert_passes(seed, &options);
         assert!(report.marks.contains_key(&Mark::GarbageCollected) || !AVAILABLE);
     });
 }
@@ -115,24 +120,17 @@ fn deleted_queue_items_are_collected_and_never_return() {
 #[test]
 #[ignore = "simulates a heavy load"]
 fn large_values_and_many_hints_pass_links_of_limited_bandwidth() {
-    map_seeds(0..3, |seed| {
-        let report = run(seed, &Options { is_bulk: true, ..Options::default() });
-        assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
-    });
+    map_seeds(0..3, |seed| assert_passes(seed, &Options { is_bulk: true, ..Options::default() }));
 }
 
 #[test]
 fn stale_nodes_stop_no_collection_and_neither_resurrect_nor_lose_items() {
     map_seeds(0..3, |seed| {
         let options = Options {
-            is_queue: true,
-            nodes: Some(3 + seed as usize % 3),
-            faults: Some(vec![Fault::Reset]),
-            repair_interval: Some(3),
             stale_after: Some(3),
-            ..Options::default()
+            ..Options::new(3 + seed as usize % 3, &[Fault::Reset]).queue()
         };
-        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+        assert_passes(seed, &options);
     });
 }
 
@@ -141,14 +139,10 @@ fn stale_nodes_stop_no_collection_and_neither_resurrect_nor_lose_items() {
 fn two_regions_converge_and_collect_without_resurrecting_items() {
     map_seeds(0..2, |seed| {
         let options = Options {
-            is_queue: true,
             has_regions: true,
-            nodes: Some(2 + seed as usize),
-            faults: Some(vec![Fault::Kill, Fault::Partition]),
-            repair_interval: Some(3),
-            ..Options::default()
+            ..Options::new(2 + seed as usize, &[Fault::Kill, Fault::Partition]).queue()
         };
-        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+        assert_passes(seed, &options);
     });
 }
 
@@ -197,12 +191,8 @@ fn same_seed_replays_same_cluster() {
 fn assert_survives(fault: Fault, seeds: [u64; 2]) {
     let mut injected = 0;
     for seed in seeds {
-        let faults = Some(vec![fault]);
-        let options = Options { nodes: Some(3), faults, millis: Some(8_000), ..Options::default() };
-        let report = run(seed, &options);
-        injected += report.faults;
-        let found = report.violations.join("\n");
-        assert!(report.violations.is_empty(), "seed {seed}, {fault:?}:\n{found}");
+        let options = Options::new(3, &[fault]).seconds(8);
+        injected += assert_passes(seed, &options).faults;
     }
     assert!(injected > 0, "{fault:?} was never injected");
 }
@@ -219,17 +209,14 @@ fn cluster_survives_each_fault_alone() {
 fn nodes_join_leave_and_are_removed_amid_crashes() {
     let faults = Some([&MEMBERSHIP[..], &[Fault::Rebalance, Fault::Power]].concat());
     let options = Options { nodes: Some(4), faults, millis: Some(12_000), ..Options::default() };
-    map_seeds(0..8, |seed| {
-        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
-    });
+    map_seeds(0..8, |seed| assert_passes(seed, &options));
 }
 
 #[test]
 fn n_grows_and_shrinks_amid_crashes() {
-    let faults = Some(vec![Fault::Replicas, Fault::Power, Fault::Partition]);
-    let options = Options { nodes: Some(4), faults, millis: Some(15_000), ..Options::default() };
+    let options = Options::new(4, &[Fault::Replicas, Fault::Power, Fault::Partition]).seconds(15);
     for_each_seed(0..4, |seed| {
-        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+        assert_passes(seed, &options);
     });
 }
 
@@ -243,15 +230,14 @@ fn corrupt_frame_length_does_not_stall_link() {
 /// and its commit, missed it and never searched again. The object was not delivered.
 #[test]
 fn hint_committed_late_is_delivered() {
-    let report = run(7_600_000_786, &Options { nodes: Some(5), ..Options::default() });
-    assert_eq!(report.violations, Vec::<String>::new());
+    assert_passes(7_600_000_786, &Options { nodes: Some(5), ..Options::default() });
 }
 
 /// Regression: with seven nodes, one suspected another after 1.25 s without a heartbeat through the
 /// others, while a listing was in progress.
 #[test]
 fn node_known_through_others_is_not_suspected() {
-    assert_eq!(run(8_112_000_061, &Options::default()).violations, Vec::<String>::new());
+    assert_passes(8_112_000_061, &Options::default());
 }
 
 #[test]
@@ -330,8 +316,7 @@ fn restarted_node_is_used_within_one_second() {
 
 #[test]
 fn skipped_fault_preserves_others_and_recording_changes_nothing() {
-    let faults = Some(vec![Fault::Kill, Fault::Partition]);
-    let options = Options { nodes: Some(3), faults, millis: Some(8_000), ..Options::default() };
+    let options = Options::new(3, &[Fault::Kill, Fault::Partition]).seconds(8);
     let seed = (0..).find(|seed| run(*seed, &options).fault_ids.len() > 2).unwrap();
     let whole = run(seed, &options);
     assert_eq!(run(seed, &Options { record: true, ..options.clone() }).hash, whole.hash);
@@ -409,16 +394,8 @@ fn change_feed_misses_no_acknowledged_write() {
     let crashes = [Fault::Power, Fault::Cores, Fault::Partition, Fault::Skew];
     let faults = [&[][..], &crashes, &[Fault::Join, Fault::Leave], &[Fault::EmptyDisk]];
     for (seed, faults) in (0..).zip(faults) {
-        let options = Options {
-            has_feed: true,
-            nodes: Some(3),
-            clients: Some(1),
-            millis: Some(8_000),
-            faults: Some(faults.to_vec()),
-            ..Options::default()
-        };
-        let report = run(seed, &options);
-        assert!(report.violations.is_empty(), "seed {seed}, {faults:?}: {:?}", report.violations);
+        let options = Options { has_feed: true, ..Options::new(3, faults).clients(1).seconds(8) };
+        assert_passes(seed, &options);
     }
 }
 
@@ -426,15 +403,10 @@ fn change_feed_misses_no_acknowledged_write() {
 fn mutations_count_once_despite_partitions_and_crashes() {
     let options = Options {
         has_data_types: true,
-        nodes: Some(4),
-        clients: Some(1),
-        millis: Some(8_000),
-        faults: Some(vec![Fault::Partition, Fault::Power, Fault::Pause]),
-        ..Options::default()
+        ..Options::new(4, &[Fault::Partition, Fault::Power, Fault::Pause]).clients(1).seconds(8)
     };
     for seed in 0..4 {
-        let report = run(seed, &options);
-        assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
+        assert_passes(seed, &options);
     }
 }
 
@@ -443,8 +415,7 @@ fn backups_under_faults_restore_all_acknowledged_writes() {
     let options =
         Options { has_backups: true, clients: Some(1), millis: Some(8_000), ..Options::default() };
     for seed in 0..4 {
-        let report = run(seed, &options);
-        assert!(report.violations.is_empty(), "seed {seed}: {:#?}", report.violations);
+        assert_passes(seed, &options);
     }
 }
 
@@ -452,19 +423,13 @@ fn backups_under_faults_restore_all_acknowledged_writes() {
 fn build_soak_options() -> Options {
     Options {
         is_soak: true,
-        nodes: Some(1),
-        clients: Some(1),
-        millis: Some(9_000),
-        faults: Some(vec![Fault::Power, Fault::Join]),
-        repair_interval: Some(3),
-        ..Options::default()
+        ..Options::new(1, &[Fault::Power, Fault::Join]).clients(1).seconds(9).short_cycles()
     }
 }
 
 #[test]
 fn soak_run_on_two_regions_passes_with_all_workloads() {
-    let report = run(0, &Options { has_regions: true, ..build_soak_options() });
-    assert_eq!(report.violations, Vec::<String>::new());
+    let report = assert_passes(0, &Options { has_regions: true, ..build_soak_options() });
     let activity = report.activity;
     let counts = [activity.mutations, activity.feed_changes, activity.restores, report.faults];
     assert!(!counts.contains(&0), "{activity}");
@@ -482,6 +447,6 @@ fn soak_run_finds_seeded_bug() {
 fn repetition_is_recognized_after_cycles_of_garbage_collection() {
     let options = Options { clients: Some(0), repair_interval: Some(3), ..Options::default() };
     for seed in [2019, 2099, 2159] {
-        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+        assert_passes(seed, &options);
     }
 }

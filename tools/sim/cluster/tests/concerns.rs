@@ -22,12 +22,6 @@ pub fn is_listed_in(status: &[u8], kind: &str) -> bool {
     status["concerns"].as_array().unwrap().iter().any(|concern| concern["kind"] == kind)
 }
 
-fn send_command(script: &Script, host: usize, command: &Command) {
-    let mut change = Vec::new();
-    command.encode(&mut change);
-    script.operate(host, &Request::Cluster(ClusterRequest::Change(&change)));
-}
-
 #[test]
 fn damage_on_an_isolated_node_is_listed_until_it_is_rebuilt() {
     let mut script = Script::start_without_stale_nodes();
@@ -62,7 +56,7 @@ fn voter_without_its_log_is_listed_until_it_votes_again() {
     script.world.run_for(START_TIME * 3);
     let env = script.world.hosts[2].env.clone();
     let log = env.disk().files().into_iter().find(|it| it.ends_with("topology"));
-    script.world.sim.block_on(env.remove(&log.unwrap())).unwrap();
+    script.block_on(env.remove(&log.unwrap())).unwrap();
     script.world.start_process(2);
     let is_listed = |script: &Script| (0..2).any(|host| has_concern(script, host, "voters"));
     let is_short = |script: &Script| script.read_counter(0, "cluster.voters") < 3;
@@ -82,11 +76,11 @@ fn region_without_a_relay_is_listed_until_it_is_removed() {
     let request = Request::Cluster(ClusterRequest::RegionState { known_version: 0 });
     let west = RegionView::decode(&Script::start_with("N=1").operate(0, &request), None).unwrap();
     let mut script = Script::start();
-    send_command(&script, 0, &Command::Region(west.build_addition("west", "west:4720")));
+    script.change_topology(0, &Command::Region(west.build_addition("west", "west:4720")));
     assert!(!has_concern(&script, 0, "region_lag"));
     // One node is cheaper to simulate than three.
     script.while_stopped(&[1, 2], |world| world.sim.run_for(Duration::from_secs(300)));
     assert!(has_concern(&script, 0, "region_lag"));
-    send_command(&script, 0, &Command::Region(RegionCommand::Remove(west.id())));
+    script.change_topology(0, &Command::Region(RegionCommand::Remove(west.id())));
     assert!(!has_concern(&script, 0, "region_lag"));
 }

@@ -11,10 +11,9 @@ use coronet_ring::Expiry;
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 use coronet_sim_cluster::Reply;
 use coronet_sim_cluster::cluster::conditions::run;
-use coronet_sim_cluster::cluster::requests::connect;
 
-use crate::parallel::map_seeds;
-use crate::script::{Keys, START_TIME, Script, build_keys, check_trap};
+use crate::script::{Keys, START_TIME, Script, build_keys, check_trap, cut_link};
+use crate::support::{build_put, check_random_runs};
 
 /// The cluster time follows a step after a minute.
 const CLOCK_STEP_TIME: Duration = Duration::from_secs(90);
@@ -22,18 +21,7 @@ const CLOCK_STEP_TIME: Duration = Duration::from_secs(90);
 #[test]
 #[ignore = "simulates many histories"]
 fn histories_are_linearizable() {
-    let reports = map_seeds(0..24, |seed| {
-        let report = run(seed, None);
-        if let Some(first) = report.violations.first() {
-            println!("seed {seed} FAILED: {}: {first}", report.setting);
-        }
-        [report.acknowledged, report.reads, report.faults, report.violations.len() as u64]
-    });
-    let [writes, reads, faults, violations] =
-        [0, 1, 2, 3].map(|at| reports.iter().map(|report| report[at]).sum::<u64>());
-    println!("{} seeds, {writes} writes, {reads} reads, {faults} faults", reports.len());
-    assert_eq!(violations, 0);
-    assert!(writes > faults);
+    check_random_runs(0..24, run);
 }
 
 #[cfg(debug_assertions)]
@@ -48,13 +36,7 @@ fn random_runs_find_seeded_bugs() {
         (Bug::RedisIsPlain, 1),
         (Bug::LoneRoundHasSteps, 40),
     ] {
-        let finds = |seed: &u64| {
-            run(*seed, Some(bug)).violations.iter().any(|it| it.contains("not linearizable"))
-        };
-        let seed = (first..300).chain(0..first).find(finds);
-        let seed = seed.unwrap_or_else(|| panic!("{bug} is not found"));
-        println!("{bug}: seed {seed}");
-        assert_eq!(run(seed, None).violations, Vec::<String>::new(), "seed {seed}");
+        crate::support::search_bug(bug, "not linearizable", (first..300).chain(0..first), run);
     }
 }
 
@@ -89,14 +71,12 @@ fn count_values(script: &Script, host: usize, keys: &[Vec<u8>]) -> Vec<usize> {
 /// Host 0 is cut off, and then fails, while it has writes in every stage.
 fn interrupt_writes(script: &mut Script, keys: &Keys, value: &[u8]) {
     count_values(script, 0, keys);
-    let sim = &script.world.sim;
-    let node = script.world.directory.borrow()[0].clone().unwrap();
-    let client = sim.block_on(connect(&sim.node_env("clients"), &node)).unwrap();
+    let client = script.block_on(script.connect(0));
     let mut replies = Vec::new();
     for (at, key) in keys.iter().enumerate() {
-        let request = Request::Put(PutBody { key, context: &[], value });
+        let request = build_put(key, value);
         replies.push(client.send(&request, &new_header(Op::Put), None));
-        sim.run_for(Duration::from_micros((keys.len() - at) as u64));
+        script.world.sim.run_for(Duration::from_micros((keys.len() - at) as u64));
     }
     script.cut_off(0);
     script.world.run_for(Duration::from_millis(100));
@@ -141,8 +121,7 @@ fn buried_proposal_stays_buried_after_the_loss_of_a_disk() {
         script.world.stop_process(1, true);
         script.world.run_for(START_TIME);
         script.world.replace_disk(1);
-        script.world.peer_network.cut(0, 2);
-        script.world.peer_network.cut(2, 0);
+        cut_link(&script.world, 0, 2);
         (0..2).for_each(|host| script.world.start_process(host));
         script.settle();
         count_values(script, 1, keys) == before
@@ -195,9 +174,9 @@ fn late_first_attempt_shares_the_failure_of_its_retry() {
     check_trap(Bug::RefusalForgotten, |script| {
         let context = script.put(0, b"key", None);
         script.world.run_for(START_TIME);
-        let env = script.world.sim.node_env("clients");
+        let env = script.client_env();
         let value = &encode_put(Condition::Absent);
-        let request = Request::Put(PutBody { key: b"key", context: &[], value });
+        let request = build_put(b"key", value);
         let first = RequestHeader { first_attempt: Some(env.wall_micros()), ..new_header(Op::Put) };
         let retry = RequestHeader { flags: first.flags | RequestFlags::RETRY, ..first };
         assert!(!is_applied(&script.call_with_token(0, &request, &retry, Some(&[7; 16]))));
@@ -230,7 +209,7 @@ fn failed_condition_returns_its_value_even_if_that_expires_meanwhile() {
     let script = Script::start_without_stale_nodes();
     let mut failures = 0;
     for key in build_keys("key", 40) {
-        let expiry = Expiry(script.world.sim.node_env("clients").wall_micros() / 1000 + 50);
+        let expiry = Expiry(script.client_env().wall_micros() / 1000 + 50);
         script.put(1, &key, Some(expiry));
         let replies = std::iter::repeat_with(|| put_if(&script, &key, Condition::Absent, &[]));
         for reply in replies.take_while(|reply| !is_applied(reply)) {
@@ -245,13 +224,13 @@ fn failed_condition_returns_its_value_even_if_that_expires_meanwhile() {
 #[test]
 fn clients_that_rush_for_a_new_key_each_get_one_predecessor() {
     let script = &Script::start_without_stale_nodes();
-    let env = &script.world.sim.node_env("clients");
+    let env = &script.client_env();
     for key in 0..100_u64 {
         let swaps = (0..16).map(|client| async move {
             env.sleep(Duration::from_micros(client * key * 10)).await;
             script.send_redis(client as usize % 3, &format!("GETSET {key} {client}")).await
         });
-        let mut values = script.world.sim.block_on(futures_util::future::join_all(swaps));
+        let mut values = script.block_on(futures_util::future::join_all(swaps));
         values.push(script.redis(0, &format!("GET {key}")));
         values.sort_by_key(|value| value.parse::<u64>().ok());
         assert_eq!(values.join(" "), "$-1 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15", "key {key}");

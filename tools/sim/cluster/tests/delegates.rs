@@ -10,7 +10,7 @@ use coronet_sim::Rng;
 use coronet_sim_cluster::cluster::world::PARTITIONS;
 use futures_util::future::{join, join_all};
 
-use crate::hot_keys::{mutate_key, rush, start_available, sum_counter};
+use crate::hot_keys::{mutate_key, rush, start_available};
 use crate::parallel::map_seeds;
 use crate::script::{START_TIME, Script};
 
@@ -35,10 +35,10 @@ fn replica_applies_them_together_and_each_gets_its_own_result() {
     let commands = Vec::from_iter((0..120).map(|it| format!("HINCRBY {key} new{it} {it}")));
     let (replies, _) = rush(&script, 1, &commands, "engine.writes");
     assert_eq!(replies, Vec::from_iter((0..120).map(|it| it.to_string())));
-    let before = sum_counter(&script, "engine.writes");
+    let before = script.sum_counter("engine.writes");
     let removals = (0..120).map(|it| Mutation::remove_fields([format!("new{it}")]));
     assert_eq!(mutate_key(&script, key.as_bytes(), &[], removals), 120);
-    let writes = sum_counter(&script, "engine.writes") - before;
+    let writes = script.sum_counter("engine.writes") - before;
     assert!(writes < 80, "{writes}");
     let commands = Vec::from_iter((0..120).map(|it| format!("HDEL {key} field{it}")));
     let (replies, writes) = rush(&script, 1, &commands, "engine.writes");
@@ -52,7 +52,7 @@ fn refused_mutations_get_their_usual_error() {
     let (script, key) = start_with_hash(1, None);
     let command = format!("SADD {key} member");
     let clients = (0..40).map(|_| script.exchange_redis(0, &command));
-    let replies = script.world.sim.block_on(join_all(clients));
+    let replies = script.block_on(join_all(clients));
     assert!(replies.iter().all(|reply| reply.starts_with("-WRONGTYPE")), "{replies:?}");
 }
 
@@ -61,7 +61,7 @@ fn refused_mutations_get_their_usual_error() {
 fn run_with_fault(seed: u64, bug: Option<Bug>) -> [usize; 3] {
     let (mut script, key) = start_with_hash(1, bug);
     let mut rng = Rng::new(seed);
-    let (env, network) = (&script.world.sim.node_env("clients"), &script.world.peer_network);
+    let (env, network) = (&script.client_env(), &script.world.peer_network);
     let clients = join_all((0..60).map(async |client| {
         env.sleep(Duration::from_micros(100 * client)).await;
         script.exchange_redis(0, &format!("HINCRBY {key} {client} 1")).await
@@ -75,7 +75,7 @@ fn run_with_fault(seed: u64, bug: Option<Bug>) -> [usize; 3] {
             _ => script.cut_off(to),
         }
     };
-    let (replies, ()) = script.world.sim.block_on(join(clients, fault));
+    let (replies, ()) = script.block_on(join(clients, fault));
     script.world.peer_network.heal(script.world.normal_conditions);
     script.world.run_for(3 * START_TIME);
     let mut counts = [0; 3];

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{GetReply, PutBody, Request};
-use coronet_net::{Op, RequestFlags, RequestHeader, Status};
+use coronet_net::codec::{PutBody, Request};
+use coronet_net::{Op, Quorum, RequestFlags, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::Expiry;
+use coronet_ring::causality::context::count_entries;
 
-use crate::script::{START_TIME, Script, check_trap};
+use crate::script::{START_TIME, Script, check_trap, cut_link};
 
 const KEYS: u32 = 60;
 
@@ -45,14 +46,6 @@ fn extension_in_doubt_does_not_bring_a_replaced_value_back() {
     }
 }
 
-/// The context and the values.
-fn read(script: &Script, key: &[u8]) -> (Vec<u8>, Vec<Vec<u8>>) {
-    let request = Request::Get { key };
-    let body = script.call(0, &request, &RequestHeader::new(request.op(), 0)).body;
-    let found = GetReply::decode(&body).unwrap();
-    (found.context().to_vec(), found.iter().map(|it| it.value.to_vec()).collect())
-}
-
 fn put(script: &Script, host: usize, context: &[u8], flags: RequestFlags, seconds: u64) -> Status {
     let expiry = Some(Expiry(script.world.hosts[host].env.wall_micros() / 1000 + seconds * 1000));
     let header = RequestHeader { flags, expiry, ..RequestHeader::new(Op::Put, 0) };
@@ -62,15 +55,14 @@ fn put(script: &Script, host: usize, context: &[u8], flags: RequestFlags, second
 
 /// Only host 1 sees both the reservation of host 0 and the replacement of host 2, and then fails.
 fn read_without_common_replica(is_blind: bool, is_replaced_first: bool) -> Vec<Vec<u8>> {
-    let mut script = Script::start_configured("N=3", 3600, None, |host| {
+    let mut script = Script::start_configured(None, |host| {
         (host.settings_mut().repair_rate, host.settings_mut().max_hint_bytes) = (0, 0);
     });
     // With a dot of its own, host 2 reads no other replica before a write.
     script.redis(2, "SET k old EX 40");
     script.world.run_for(START_TIME);
-    let (context, _) = read(&script, b"k");
-    script.world.peer_network.cut(0, 2);
-    script.world.peer_network.cut(2, 0);
+    let (context, _) = script.read_values(0, b"k", Quorum::DEFAULT);
+    cut_link(&script.world, 0, 2);
     script.world.run_for(START_TIME * 3);
     let mut is_reserved = false;
     for is_replacement in [is_replaced_first, !is_replaced_first] {
@@ -89,7 +81,7 @@ fn read_without_common_replica(is_blind: bool, is_replaced_first: bool) -> Vec<V
     script.world.stop_process(1, false);
     script.world.run_for(Duration::from_secs(40));
     script.heal();
-    read(&script, b"k").1
+    script.read_values(0, b"k", Quorum::DEFAULT).1
 }
 
 #[test]
@@ -104,24 +96,19 @@ fn any_majority_retains_the_replacement_of_an_extended_value() {
 #[test]
 fn write_after_the_old_expiry_ends_a_value_whose_extension_it_does_not_overlap() {
     let keys = ["expired", "replaced"];
-    let mut script = Script::start_without_stale_nodes();
-    script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+    let mut script = Script::start_with_available_quorums();
     keys.iter().for_each(|key| drop(script.redis(0, &format!("SET {key} old EX 20"))));
     script.world.run_for(START_TIME);
-    script.cut_off(0);
-    script.world.run_for(START_TIME * 3);
+    script.isolate(0);
     assert_eq!(keys.map(|key| script.redis(1, &format!("PERSIST {key}"))), ["1"; 2]);
     script.redis(0, "SET replaced other EX 1");
     script.settle();
     for key in keys.map(str::as_bytes) {
-        let (context, _) = read(&script, key);
-        assert_eq!(
-            coronet_ring::causality::context::count_entries(&context),
-            0,
-            "no trace is left"
-        );
+        let (context, _) = script.read_values(0, key, Quorum::DEFAULT);
+        assert_eq!(count_entries(&context), 0, "no trace is left");
         script.write(0, &Request::Put(PutBody { key, context: &context, value: b"new" }), None);
     }
     script.heal();
-    assert_eq!(keys.map(|key| read(&script, key.as_bytes()).1), [[b"new"]; 2]);
+    let values = keys.map(|key| script.read_values(0, key.as_bytes(), Quorum::DEFAULT).1);
+    assert_eq!(values, [[b"new"]; 2]);
 }

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::{PutBody, Request};
 use coronet_net::{Quorum, RequestHeader, Status};
 use coronet_probe::{Bug, Mark, Watch};
 use coronet_ring::Expiry;
 
 use crate::script::{START_TIME, Script, build_keys};
+use crate::support::build_put;
 
 const MOMENT: Duration = Duration::from_millis(100);
 
@@ -23,9 +23,9 @@ fn count_requests(script: &mut Script, act: impl FnOnce(&mut Script)) -> [u64; 2
 
 /// Writes to all replicas.
 fn put(script: &Script, key: &[u8], expiry: Option<Expiry>) {
-    let request = Request::Put(PutBody { key, context: &[], value: b"new" });
+    let request = build_put(key, b"new");
     let header = RequestHeader { w: Quorum::ALL, expiry, ..RequestHeader::new(request.op(), 0) };
-    assert_eq!(script.call(0, &request, &header).header.status, Status::Ok);
+    script.expect_ok(0, &request, &header);
 }
 
 #[test]

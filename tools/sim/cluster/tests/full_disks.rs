@@ -8,6 +8,7 @@ use coronet_ring::leaves::leaf_of;
 use coronet_sim::Faults;
 
 use crate::script::{START_TIME, Script, build_keys};
+use crate::support::assert_holds_only_without;
 
 const FULL: &str = "-FAILED ERR disk full, not applied";
 
@@ -32,15 +33,11 @@ fn start_full(hosts: &[usize], bug: Option<Bug>) -> (Script, Vec<String>) {
         String::from_utf8(metrics).unwrap().lines().any(is_set)
     };
     for number in (0..1000).take_while(|_| !hosts.iter().all(is_full)) {
-        send(&script, 0, &format!("CORONET.PUT filler{number} {filler} W one"));
+        script.try_redis(0, &format!("CORONET.PUT filler{number} {filler} W one"));
     }
     assert!(hosts.iter().all(is_full));
     script.world.run_for(START_TIME);
     (script, keys)
-}
-
-fn send(script: &Script, host: usize, command: &str) -> String {
-    script.world.sim.block_on(script.exchange_redis(host, command))
 }
 
 #[test]
@@ -48,36 +45,32 @@ fn refused_write_blocks_no_read_and_no_deletion_of_its_leaf() {
     let is_usable = |hosts: &[usize], bug| {
         let (script, keys) = &start_full(hosts, bug);
         (0..3).all(|host| {
-            assert!(send(script, host, &format!("SET {} new NX", keys[4 + host])).starts_with('-'));
+            let refusal = script.try_redis(host, &format!("SET {} new NX", keys[4 + host]));
+            assert!(refusal.starts_with('-'));
             let commands =
                 [("GET", 3, "$1\r\nv\r\n"), ("GET", 11, "$-1\r\n"), ("DEL", host, ":1\r\n")];
             commands.iter().all(|(name, key, reply)| {
-                send(script, host, &format!("{name} {}", keys[*key])) == *reply
+                script.try_redis(host, &format!("{name} {}", keys[*key])) == *reply
             })
         })
     };
-    assert!(is_usable(&[1, 2], None));
     assert!(is_usable(&[0, 1, 2], None));
-    assert!(!coronet_probe::AVAILABLE || !is_usable(&[1, 2], Some(Bug::FullDiskBlocksLeaf)));
+    assert_holds_only_without(Bug::FullDiskBlocksLeaf, |bug| is_usable(&[1, 2], bug));
 }
 
 #[test]
 fn write_that_no_replica_has_stored_is_not_in_doubt() {
-    let is_refused = |bug| {
+    assert_holds_only_without(Bug::LastRefusalNotAwaited, |bug| {
         let (script, keys) = &start_full(&[0, 1, 2], bug);
-        keys[4..]
-            .iter()
-            .zip((0..3).cycle())
-            .all(|(key, host)| send(script, host, &format!("SET {key} v")).starts_with(FULL))
-    };
-    assert!(is_refused(None));
-    assert!(!coronet_probe::AVAILABLE || !is_refused(Some(Bug::LastRefusalNotAwaited)));
+        let mut writes = keys[4..].iter().zip((0..3).cycle());
+        writes.all(|(key, host)| script.try_redis(host, &format!("SET {key} v")).starts_with(FULL))
+    });
 }
 
 #[test]
 fn writes_that_two_full_disks_refuse_do_not_appear_when_there_is_room_again() {
     let (mut script, keys) = start_full(&[1, 2], None);
-    let replies = keys[4..].iter().map(|key| send(&script, 0, &format!("SET {key} v")));
+    let replies = keys[4..].iter().map(|key| script.try_redis(0, &format!("SET {key} v")));
     let refused = Vec::from_iter(replies.zip(&keys[4..]).filter(|it| it.0.starts_with(FULL)));
     assert!(refused.len() >= 6, "{refused:?}");
     (1..3).for_each(|host| script.world.hosts[host].env.disk().set_faults(Faults::none()));

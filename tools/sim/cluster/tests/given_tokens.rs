@@ -10,6 +10,7 @@ use coronet_probe::Bug;
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 
 use crate::script::{START_TIME, Script, check_trap};
+use crate::support::build_put;
 
 const HOUR_MICROS: i64 = 3_600_000_000;
 const KEYS: u32 = 40;
@@ -26,7 +27,7 @@ fn try_put(script: &Script, host: usize, number: u16, is_conditional: bool) -> S
         value = ConditionalWrite::new(Condition::Always, Action::Put(&value)).encode();
         flags.set(RequestFlags::LINEARIZABLE, true);
     }
-    let request = Request::Put(PutBody { key: b"k", context: &[], value: &value });
+    let request = build_put(b"k", &value);
     let header = RequestHeader { flags, ..RequestHeader::new(request.op(), 0) };
     let token = u128::from(number).to_le_bytes();
     script.call_with_token(host, &request, &header, Some(&token)).header.status
@@ -58,8 +59,7 @@ fn no_number_of_steps_of_all_clocks_ages_a_token() {
 
 #[test]
 fn token_of_a_lone_node_with_a_slow_clock_outlasts_the_merge() {
-    let mut script = Script::start_without_stale_nodes();
-    script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+    let mut script = Script::start_with_available_quorums();
     script.cut_off(0);
     restart_with_offset(&mut script, &[0], -HOUR_MICROS);
     for number in 1..=12 {
@@ -117,7 +117,7 @@ fn repetition_of_an_increment_in_doubt_counts_once_in_a_busy_counter() {
             interrupt_increments(script, w);
             script.world.run_for(START_TIME * 3);
             for key in 0..KEYS {
-                assert_eq!(script.world.sim.block_on(increment(script, 1, key, 2)), Ok((1000, 2)));
+                assert_eq!(script.block_on(increment(script, 1, key, 2)), Ok((1000, 2)));
                 (0..40).for_each(|_| drop(script.redis(1, &format!("INCR {key}"))));
             }
             script.heal();
@@ -133,11 +133,11 @@ fn repetition_of_an_increment_in_doubt_counts_once_in_a_busy_counter() {
 fn increment_with_more_than_a_majority_reports_what_became_of_it() {
     let mut script = Script::start_without_stale_nodes();
     for host in [0, 1, 2, 0] {
-        assert_eq!(script.world.sim.block_on(increment(&script, host, 900, 3)), Ok((1000, 3)));
+        assert_eq!(script.block_on(increment(&script, host, 900, 3)), Ok((1000, 3)));
     }
     let mut replies = interrupt_increments(&script, 3);
     script.world.run_for(START_TIME * 3);
-    let refused = script.world.sim.block_on(increment(&script, 1, KEYS + 1, 3));
+    let refused = script.block_on(increment(&script, 1, KEYS + 1, 3));
     assert_eq!(refused, Err(ErrorCode::NotEnoughReplicas));
     replies.extend([Ok((1000, 3)), refused]);
     script.heal();
@@ -154,18 +154,17 @@ fn increment_with_more_than_a_majority_reports_what_became_of_it() {
 fn refused_increment_succeeds_once_the_key_takes_it() {
     let script = Script::start_without_stale_nodes();
     script.redis(0, "SADD 0 a");
-    assert_eq!(script.world.sim.block_on(increment(&script, 0, 0, 2)), Err(ErrorCode::WrongType));
+    assert_eq!(script.block_on(increment(&script, 0, 0, 2)), Err(ErrorCode::WrongType));
     script.redis(0, "DEL 0");
-    assert_eq!(script.world.sim.block_on(increment(&script, 1, 0, 2)), Ok((1000, 2)));
+    assert_eq!(script.block_on(increment(&script, 1, 0, 2)), Ok((1000, 2)));
 }
 
 #[test]
 fn last_node_takes_an_increment_that_needs_no_majority() {
     let mut script = Script::start_without_stale_nodes();
-    script.cut_off(0);
-    script.world.run_for(START_TIME * 3);
+    script.isolate(0);
     for (key, w) in [(0, 1), (1, Quorum::AVAILABLE.0)] {
-        assert_eq!(script.world.sim.block_on(increment(&script, 0, key, w)), Ok((1000, 1)));
+        assert_eq!(script.block_on(increment(&script, 0, key, w)), Ok((1000, 1)));
     }
 }
 
@@ -194,7 +193,7 @@ fn late_or_outdated_assignment_undoes_no_later_one() {
 fn repetition_of_an_overwritten_increment_is_not_called_unapplied() {
     let script = Script::start_without_stale_nodes();
     for (key, w) in [(1, 1), (2, 2)] {
-        let send = || script.world.sim.block_on(increment(&script, 0, key, w)).map(|it| it.0);
+        let send = || script.block_on(increment(&script, 0, key, w)).map(|it| it.0);
         assert_eq!(send(), Ok(1000));
         script.redis(0, &format!("SET {key} text"));
         assert_eq!(send(), Err(ErrorCode::TooOld));

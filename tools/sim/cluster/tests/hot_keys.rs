@@ -5,34 +5,22 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{GetReply, MutateReply, PutBody, PutReply, Request, WatchBody, WatchPage};
+use coronet_net::codec::{MutateReply, PutBody, PutReply, Request, WatchBody, WatchPage};
 use coronet_net::report::ReportKind;
-use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestHeader, Status};
+use coronet_net::{Mutation, Op, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::ObjectRef;
 use coronet_sim::Latency;
 use coronet_sim_cluster::Reply;
 use coronet_sim_cluster::cluster::conditions::run_crowds;
-use coronet_sim_cluster::cluster::requests::connect;
 use futures_util::future::{join, join_all};
 
-use crate::parallel::map_seeds;
 use crate::script::{START_TIME, Script, build_keys};
+use crate::support::{BUSY, assert_holds_only_without, build_put, check_random_runs};
 
 #[test]
 fn crowds_get_one_order() {
-    let reports = map_seeds(0..20, |seed| {
-        let report = run_crowds(seed, None);
-        if let Some(first) = report.violations.first() {
-            println!("seed {seed} FAILED: {}: {first}", report.setting);
-        }
-        [report.acknowledged, report.reads, report.faults, report.violations.len() as u64]
-    });
-    let [writes, reads, faults, violations] =
-        [0, 1, 2, 3].map(|at| reports.iter().map(|report| report[at]).sum::<u64>());
-    println!("{} seeds, {writes} writes, {reads} reads, {faults} faults", reports.len());
-    assert_eq!(violations, 0);
-    assert!(writes > faults);
+    check_random_runs(0..20, run_crowds);
 }
 
 #[cfg(debug_assertions)]
@@ -45,11 +33,8 @@ fn crowds_find_seeded_bugs() {
         (Bug::SharedProposalMissed, 37),
         (Bug::RiderNotInDoubt, 339),
     ] {
-        let finds = |seed: &u64| !run_crowds(*seed, Some(bug)).violations.is_empty();
-        let seed = (first..first + 300).chain(0..first).find(finds);
-        let seed = seed.unwrap_or_else(|| panic!("{bug} is not found"));
-        println!("{bug}: seed {seed}");
-        assert_eq!(run_crowds(seed, None).violations, Vec::<String>::new(), "seed {seed}");
+        let seeds = (first..first + 300).chain(0..first);
+        crate::support::search_bug(bug, "", seeds, run_crowds);
     }
 }
 
@@ -60,7 +45,7 @@ pub fn start(setting: &str, bug: Option<Bug>) -> Script {
         world.use_default_blind_writes();
         world.use_large_engines();
     });
-    set_delay(&script, 200);
+    script.set_delay(200);
     script
 }
 
@@ -71,24 +56,15 @@ pub fn start_available(setting: &str, bug: Option<Bug>) -> Script {
     script
 }
 
-pub fn set_delay(script: &Script, micros: u64) {
-    let mut even = script.world.normal_conditions;
-    (even.delay, even.late) = (micros, 0);
-    script.world.peer_network.heal(even);
-}
-
 /// The history must end well, but not with the bug.
 pub fn check_trap(setting: &str, bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
-    assert!(ends_well(&mut start(setting, None)));
-    if cfg!(debug_assertions) {
-        assert!(!ends_well(&mut start(setting, Some(bug))), "{bug}");
-    }
+    assert_holds_only_without(bug, |bug| ends_well(&mut start(setting, bug)));
 }
 
 /// The label of the requests that control cores have coordinated, which only the metrics have.
 const COORDINATED: &str = "from=\"client\"";
 
-pub fn sum_counter(script: &Script, name: &str) -> u64 {
+fn sum_counter(script: &Script, name: &str) -> u64 {
     if name == COORDINATED {
         let fetch = |host| script.operate(host, &Request::Report(ReportKind::Metrics));
         let text = String::from_utf8((0..3).flat_map(fetch).collect()).unwrap();
@@ -98,7 +74,7 @@ pub fn sum_counter(script: &Script, name: &str) -> u64 {
         assert!(sum > 0);
         return sum;
     }
-    (0..3).map(|host| script.read_counter(host, name)).sum()
+    script.sum_counter(name)
 }
 
 /// Sends the commands at once, in turn through the first `hosts` nodes. Returns the replies, and how
@@ -111,7 +87,7 @@ pub fn rush(
 ) -> (Vec<String>, u64) {
     let before = sum_counter(script, counter);
     let clients = commands.iter().enumerate().map(|(at, it)| script.send_redis(at % hosts, it));
-    let replies = script.world.sim.block_on(join_all(clients));
+    let replies = script.block_on(join_all(clients));
     (replies, sum_counter(script, counter) - before)
 }
 
@@ -142,11 +118,11 @@ fn operation_joins_no_round_that_has_begun() {
         (0..20).all(|key| {
             let (first, last) = (format!("SET {key} x IFEQ none"), format!("SET {key} x NX GET"));
             let later = async {
-                script.world.sim.node_env("clients").sleep(Duration::from_millis(2)).await;
+                script.client_env().sleep(Duration::from_millis(2)).await;
                 script.send_redis(1, &format!("SET {key} new")).await;
                 script.send_redis(0, &last).await
             };
-            script.world.sim.block_on(join(script.send_redis(0, &first), later)).1 == "new"
+            script.block_on(join(script.send_redis(0, &first), later)).1 == "new"
         })
     });
 }
@@ -165,7 +141,7 @@ fn clients_of_all_nodes_win_swaps() {
         }
         wins
     };
-    let wins = script.world.sim.block_on(join_all((0..6).map(compete)));
+    let wins = script.block_on(join_all((0..6).map(compete)));
     assert_eq!(wins.iter().sum::<u32>(), 120);
     assert!(wins.iter().all(|wins| *wins >= 5), "{wins:?}");
 }
@@ -176,9 +152,9 @@ fn clients_of_all_nodes_win_swaps() {
 fn forwarded_operations_retain_their_places_in_a_long_queue() {
     let script = &start("N=3", None);
     script.redis(0, &format!("SET hot {}", "x".repeat(300 << 10)));
-    set_delay(script, 20_000);
-    let env = &script.world.sim.node_env("clients");
-    let ends = script.world.sim.block_on(join_all((0..60_u32).map(async |client| {
+    script.set_delay(20_000);
+    let env = &script.client_env();
+    let ends = script.block_on(join_all((0..60_u32).map(async |client| {
         env.sleep(Duration::from_millis(10) * client).await;
         let reply = script.send_redis(client as usize % 3, "SET hot y NX").await;
         assert_eq!(reply, "$-1");
@@ -195,8 +171,8 @@ fn leader_without_progress_returns_forwarded_operations_as_busy() {
     let script = &start("N=3", None);
     let hung = Latency { sync: Duration::from_secs(60), slow: 0, ..Latency::default() };
     script.world.hosts.iter().for_each(|host| host.env.disk().set_latency(hung.clone()));
-    let env = &script.world.sim.node_env("clients");
-    let replies = script.world.sim.block_on(join_all((0..15_u32).map(async |client| {
+    let env = &script.client_env();
+    let replies = script.block_on(join_all((0..15_u32).map(async |client| {
         env.sleep(Duration::from_millis(1) * client).await;
         script.exchange_redis(client as usize % 3, "SET hot y NX").await
     })));
@@ -209,21 +185,16 @@ fn blind_writes_of_a_contended_key_are_combined_and_leave_no_siblings() {
     for (bytes, crowd) in [(10, 60), (40 << 10, 18)] {
         let script = start_available("N=3", None);
         // Each node's crowd arrives during its first write, so it stores two values on three replicas.
-        set_delay(&script, 5000);
+        script.set_delay(5000);
         let commands = Vec::from_iter((0..crowd).map(|it| format!("SET hot {it:0bytes$}")));
         rush(&script, 3, &commands, "engine.writes");
-        let siblings = sum_counter(&script, "node.siblings_left");
+        let siblings = script.sum_counter("node.siblings_left");
         let (replies, writes) = rush(&script, 3, &commands, "engine.writes");
         assert!(replies.iter().all(|reply| reply == "OK"));
         assert!(writes <= 21, "{bytes}: {writes}");
-        assert_eq!(sum_counter(&script, "node.siblings_left"), siblings);
-        assert_eq!(count_values(&script, b"hot"), 1);
+        assert_eq!(script.sum_counter("node.siblings_left"), siblings);
+        assert_eq!(script.count_values(b"hot"), 1);
     }
-}
-
-pub fn count_values(script: &Script, key: &[u8]) -> usize {
-    let header = RequestHeader { r: Quorum::ALL, ..RequestHeader::new(Op::Get, 0) };
-    GetReply::decode(&script.call(0, &Request::Get { key }, &header).body).unwrap().len()
 }
 
 /// Sends large values through host 0 at once.
@@ -233,26 +204,24 @@ pub fn put_all(
     bytes: usize,
     header: &RequestHeader,
 ) -> Vec<Reply> {
-    script.world.sim.block_on(join_all(keys.iter().zip(0..).map(async |(key, number)| {
-        let request = Request::Put(PutBody { key, context: &[], value: &vec![number; bytes] });
-        script.send(0, &request, header, None).await
+    script.block_on(join_all(keys.iter().zip(0..).map(async |(key, number)| {
+        script.send(0, &build_put(key, &vec![number; bytes]), header, None).await
     })))
 }
 
 #[test]
 fn client_of_an_absorbed_write_has_not_seen_its_successor() {
     check_trap("N=3", Bug::AbsorbedWriteSeesSuccessor, |script| {
-        set_delay(script, 20_000);
+        script.set_delay(20_000);
         let (key, header) = (&b"hot"[..], RequestHeader::new(Op::Put, 0));
         let replies = put_all(script, &vec![key.to_vec(); 8], 40 << 10, &header);
-        let found = script.call(0, &Request::Get { key }, &RequestHeader::new(Op::Get, 0));
-        let last = GetReply::decode(&found.body).unwrap().iter().next().unwrap().value[0];
+        let last = script.read_values(0, key, Quorum::DEFAULT).1[0][0];
         // Each of the others adds a sibling.
         for (_, reply) in replies.iter().enumerate().filter(|(at, _)| *at != usize::from(last)) {
             let context = PutReply::decode(&reply.body).unwrap().context;
             script.call(0, &Request::Put(PutBody { key, context, value: b"next" }), &header);
         }
-        count_values(script, key) == 8
+        script.count_values(key) == 8
     });
 }
 
@@ -260,14 +229,14 @@ fn client_of_an_absorbed_write_has_not_seen_its_successor() {
 #[test]
 fn large_writes_that_cannot_finish_are_refused_and_not_applied() {
     let mut script = start("N=3", None);
-    set_delay(&script, 60_000);
+    script.set_delay(60_000);
     let keys = Vec::from_iter((0..120).map(|key| vec![key]));
     let header = RequestHeader { deadline_us: 1_000_000, ..RequestHeader::new(Op::Put, 0) };
     let replies = put_all(&script, &keys, 512 << 10, &header);
     script.heal();
     let statuses = Vec::from_iter(replies.iter().map(|reply| reply.header.status));
     let count = |status| statuses.iter().filter(|it| **it == status).count();
-    let [written, busy] = [Status::Ok, Status::Error(ErrorCode::Busy)].map(count);
+    let [written, busy] = [Status::Ok, BUSY].map(count);
     assert!(written >= 10 && busy >= 10 && written + busy == keys.len(), "{statuses:?}");
     for (key, status) in keys.iter().zip(statuses) {
         assert_eq!(script.has_value(key), status == Status::Ok);
@@ -293,10 +262,8 @@ pub fn mutate_key(
     let values = Vec::from_iter(mutations.map(|mutation| mutation.encode()));
     let mutate = |value| Request::Mutate(PutBody { key, context, value });
     let requests = Vec::from_iter(values.iter().map(Vec::as_slice).map(mutate));
-    let env = script.world.sim.node_env("clients");
-    let node = script.world.directory.borrow()[0].clone().unwrap();
-    script.world.sim.block_on(async {
-        let client = connect(&env, &node).await.unwrap();
+    script.block_on(async {
+        let client = script.connect(0).await;
         let mut sum = 0;
         for mut replies in client.send_pipeline(&requests, &RequestHeader::new(Op::Mutate, 0)) {
             sum += MutateReply::decode(&replies.recv().await.unwrap().body).unwrap().result;
@@ -314,7 +281,7 @@ fn waiting_mutations_of_a_large_set_are_replicated_together() {
     assert_eq!(script.redis(1, "SCARD set"), "860");
     assert_eq!(mutate_all(&script, (0..60).map(|it| Mutation::remove_members([[it]]))), 60);
     assert_eq!(script.redis(1, "SCARD set"), "800");
-    assert!((1..60).contains(&sum_counter(&script, "node.deltas_merged")));
+    assert!((1..60).contains(&script.sum_counter("node.deltas_merged")));
 }
 
 #[test]
@@ -339,10 +306,8 @@ fn group_of_removals_also_removes_what_its_replica_has_missed() {
     script.world.peer_network.slow_down(1, 0, 500);
     let members = Vec::from_iter((0..20).map(|it| format!("member{it}")).chain(["new".to_owned()]));
     assert_eq!(script.redis(1, &format!("SADD set {}", members.join(" "))), "1");
-    assert_eq!(
-        mutate_all(&script, members.iter().map(|it| Mutation::remove_members([&it[..]]))),
-        21
-    );
+    let removals = members.iter().map(|it| Mutation::remove_members([&it[..]]));
+    assert_eq!(mutate_all(&script, removals), 21);
     script.world.sim.run_for(START_TIME);
     assert_eq!(script.redis(2, "SCARD set"), "780");
 }
@@ -382,7 +347,7 @@ fn waiting_reads_of_a_large_set_share_a_read_and_each_gets_its_own_member() {
         let mut script = start(setting, None);
         script.alter_default_keyspace(&[("linearizable", linearizable)]);
         fill_set(&script);
-        set_delay(&script, 5000);
+        script.set_delay(5000);
         let commands = Vec::from_iter((740..860).map(|it| format!("SISMEMBER set member{it}")));
         let (replies, reads) = rush(&script, 3, &commands, COORDINATED);
         assert_eq!(replies, [["1"; 60], ["0"; 60]].concat());
@@ -415,11 +380,11 @@ fn request_shares_no_read_that_has_begun() {
         script.world.sim.run_for(START_TIME);
         [1, 2].into_iter().for_each(|from| script.world.peer_network.slow_down(from, 0, 150));
         let later = async {
-            script.world.sim.node_env("clients").sleep(Duration::from_millis(10)).await;
+            script.client_env().sleep(Duration::from_millis(10)).await;
             script.send_redis(1, "SADD set new").await;
             script.send_redis(0, "SISMEMBER set new").await
         };
-        script.world.sim.block_on(join(script.send_redis(0, "SISMEMBER set new"), later)).1 == "1"
+        script.block_on(join(script.send_redis(0, "SISMEMBER set new"), later)).1 == "1"
     });
 }
 
@@ -433,8 +398,7 @@ fn removals_of_fields_share_the_lookup_of_a_replica_that_lags() {
     script.world.peer_network.slow_down(1, 0, 500);
     script.world.peer_network.slow_down(2, 0, 20);
     script.redis(1, "HINCRBY hash field800 5");
-    let found = script.call(2, &Request::Get { key: b"hash" }, &RequestHeader::new(Op::Get, 0));
-    let context = GetReply::decode(&found.body).unwrap().context();
+    let context = &script.read_values(2, b"hash", Quorum::DEFAULT).0;
     let before = sum_counter(&script, COORDINATED);
     let removals = (701..=800).map(|it| Mutation::remove_fields([format!("field{it}")]));
     assert_eq!(mutate_key(&script, b"hash", context, removals), 100);
@@ -447,12 +411,12 @@ fn removals_of_fields_share_the_lookup_of_a_replica_that_lags() {
 #[test]
 fn slow_large_writes_start_only_if_they_can_finish() {
     let script = start("N=3", None);
-    set_delay(&script, 350_000);
+    script.set_delay(350_000);
     let keys = Vec::from_iter((0..40).map(|key| vec![key]));
     let header = RequestHeader { deadline_us: 2_000_000, ..RequestHeader::new(Op::Put, 0) };
     let replies = put_all(&script, &keys, 512 << 10, &header);
     let count = |status| replies.iter().filter(|it| it.header.status == status).count();
-    let [written, busy] = [Status::Ok, Status::Error(ErrorCode::Busy)].map(count);
+    let [written, busy] = [Status::Ok, BUSY].map(count);
     assert!(written > 0 && written + busy == keys.len(), "{written}, {busy}");
 }
 
@@ -462,14 +426,12 @@ fn reads_of_many_large_values_wait_for_each_other_instead_of_being_refused() {
     let keys = Vec::from_iter((0..160).map(|key| vec![key]));
     let header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(Op::Put, 0) };
     keys.chunks(8).for_each(|keys| drop(put_all(&script, keys, 512 << 10, &header)));
-    set_delay(&script, 40_000);
-    let env = &script.world.sim.node_env("clients");
-    let ends = script.world.sim.block_on(join_all(keys.iter().map(async |key| {
+    script.set_delay(40_000);
+    let env = &script.client_env();
+    let ends = script.block_on(join_all(keys.iter().map(async |key| {
         let header = RequestHeader::new(Op::Get, 0);
-        assert_eq!(
-            script.send(0, &Request::Get { key }, &header, None).await.header.status,
-            Status::Ok
-        );
+        let reply = script.send(0, &Request::Get { key }, &header, None).await;
+        assert_eq!(reply.header.status, Status::Ok);
         env.now()
     })));
     let first = *ends.iter().min().unwrap();
@@ -485,33 +447,32 @@ fn slow_large_reads_start_only_if_they_can_finish_and_the_rest_is_refused_at_onc
     let keys = Vec::from_iter((0..=255).map(|key| vec![key]));
     let header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(Op::Put, 0) };
     keys.chunks(8).for_each(|keys| drop(put_all(&script, keys, 512 << 10, &header)));
-    set_delay(&script, 350_000);
-    let env = &script.world.sim.node_env("clients");
+    script.set_delay(350_000);
+    let env = &script.client_env();
     let read_all = |deadline_us| {
         let header = RequestHeader { deadline_us, ..RequestHeader::new(Op::Get, 0) };
         let start = env.now();
-        script.world.sim.block_on(join_all(keys.iter().map(async |key| {
+        script.block_on(join_all(keys.iter().map(async |key| {
             let reply = script.send(0, &Request::Get { key }, &header, None).await;
             (reply.header.status, env.now().since(start) < Duration::from_millis(300))
         })))
     };
-    let busy = Status::Error(ErrorCode::Busy);
     let (first, second) = (read_all(2_000_000), read_all(2_000_000));
     for outcomes in [&first, &second] {
-        assert!(outcomes.iter().all(|it| [Status::Ok, busy].contains(&it.0)), "{outcomes:?}");
+        assert!(outcomes.iter().all(|it| [Status::Ok, BUSY].contains(&it.0)), "{outcomes:?}");
         assert!(outcomes.iter().filter(|it| it.0 == Status::Ok).count() >= 64, "{outcomes:?}");
     }
-    assert!(second.contains(&(busy, true)), "{second:?}");
+    assert!(second.contains(&(BUSY, true)), "{second:?}");
     let hopeless = read_all(600_000);
-    assert!(hopeless.iter().filter(|it| **it != (busy, true)).count() <= 40, "{hopeless:?}");
+    assert!(hopeless.iter().filter(|it| **it != (BUSY, true)).count() <= 40, "{hopeless:?}");
 }
 
 /// The last write of host 0 waits for the window while one of host 1 passes it.
 #[test]
 fn write_that_has_become_late_while_it_waited_is_busy() {
     let script = &start_available("N=3", None);
-    set_delay(script, 400_000);
-    let env = &script.world.sim.node_env("clients");
+    script.set_delay(400_000);
+    let env = &script.client_env();
     let value = "x".repeat(512 << 10);
     let send = async |millis, host, command: String| {
         env.sleep(Duration::from_millis(millis)).await;
@@ -522,7 +483,7 @@ fn write_that_has_become_late_while_it_waited_is_busy() {
     let others = join_all(keys.iter().map(|key| send(0, 0, format!("SET {key} {value}"))));
     let rivals =
         join(send(300, 0, format!("SET {last} {value}")), send(2900, 1, format!("SET {last} new")));
-    let (others, (late, _)) = script.world.sim.block_on(join(others, rivals));
+    let (others, (late, _)) = script.block_on(join(others, rivals));
     assert_eq!(others, ["+OK\r\n"; 34]);
     assert!(late.starts_with("-BUSY ERR busy"), "{late}");
     assert_eq!(script.redis(2, &format!("GET {last}")), "new");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coronet_lsm::Options;
 use coronet_lsm::env::Env;
-use coronet_net::codec::{PutBody, Request};
+use coronet_net::codec::Request;
 use coronet_net::report::ReportKind;
 use coronet_net::{Op, Quorum, RequestHeader, Status};
 use coronet_ring::CoreId;
@@ -16,12 +16,12 @@ use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::{DataDir, DataDirOptions};
 use coronet_server::node::{BlindWrites, read_stored_cluster, store_cluster_view};
 use coronet_sim::{Sim, SimEnv};
-use coronet_sim_cluster::peer_network::PeerNetwork;
+use coronet_sim_cluster::peer_network::{NetworkConditions, PeerNetwork};
 use coronet_sim_cluster::record::Recorder;
 use coronet_sim_cluster::{Client, Membership, SimNode};
 
-use crate::clocks::NETWORK;
 use crate::concerns::is_listed_in;
+use crate::support::build_put;
 
 const HOSTS: usize = 4;
 const VOLUME: &str = "/volume";
@@ -36,13 +36,31 @@ struct World {
     joined_view: Option<Vec<u8>>,
 }
 
-fn to_address(host: usize) -> SocketAddr {
+pub fn to_address(host: usize) -> SocketAddr {
     ([10, 0, 0, host as u8 + 1], 4721).into()
 }
 
-fn with_initial(hosts: &[usize]) -> ClusterSettings {
+pub fn with_initial(hosts: &[usize]) -> ClusterSettings {
     let initial_nodes = hosts.iter().map(|host| to_address(*host).into()).collect();
     ClusterSettings { initial_nodes, ..ClusterSettings::default() }
+}
+
+pub fn build_membership(
+    network: &Rc<PeerNetwork>,
+    host: usize,
+    settings: ClusterSettings,
+) -> Membership {
+    Membership {
+        peer_network: Rc::clone(network),
+        host,
+        settings,
+        address: to_address(host),
+        joined_view: None,
+        blind_writes: BlindWrites::Replace,
+        max_value_bytes: 1024,
+        control_cores: 1,
+        cpu_model: None,
+    }
 }
 
 fn build_options() -> DataDirOptions {
@@ -56,7 +74,8 @@ impl World {
         let env = sim.node_env("network");
         let recorder = Recorder::new(env.clone(), false);
         let addresses = [0, 1, 2, 3].map(to_address);
-        let network = PeerNetwork::new(env, sim.rng(), &addresses, NETWORK, &recorder);
+        let network =
+            PeerNetwork::new(env, sim.rng(), &addresses, NetworkConditions::DATA_CENTER, &recorder);
         let hosts = ["a", "b", "c", "d"].map(|name| sim.node_env(name));
         let mut world = World { sim, network, hosts, nodes: Default::default(), joined_view: None };
         world.start_all(initial, VOLUME);
@@ -72,17 +91,8 @@ impl World {
     /// Returns false if the start is refused.
     fn start(&mut self, host: usize, dir: &str, settings: ClusterSettings) -> bool {
         self.kill(host);
-        let membership = Membership {
-            peer_network: Rc::clone(&self.network),
-            host,
-            settings,
-            address: to_address(host),
-            joined_view: self.joined_view.take(),
-            blind_writes: BlindWrites::Replace,
-            max_value_bytes: 1024,
-            control_cores: 1,
-            cpu_model: None,
-        };
+        let mut membership = build_membership(&self.network, host, settings);
+        membership.joined_view = self.joined_view.take();
         let (env, rng) = (self.hosts[host].clone(), self.sim.rng());
         let start = SimNode::start_member(env, rng, Path::new(dir), build_options(), &membership);
         self.nodes[host] = self.sim.block_on(start).ok();
@@ -132,7 +142,7 @@ impl World {
         let hello = self.sim.block_on(client.send_hello(CoreId::ANY)).unwrap();
         let mut header = RequestHeader { w: Quorum(w), ..RequestHeader::new(Op::Put, 0) };
         header.first_attempt = Some(hello.wall_micros);
-        let put = Request::Put(PutBody { key: b"k", context: b"", value: b"v" });
+        let put = build_put(b"k", b"v");
         self.sim.block_on(client.call(&put, &header, None)).unwrap().header.status == Status::Ok
     }
 

@@ -6,6 +6,7 @@ use coronet_probe::Bug;
 use futures_util::future::join_all;
 
 use crate::script::{START_TIME, Script, check_trap};
+use crate::support::BUSY;
 
 /// Each host asks for its N at the same time. Returns the status of each reply.
 fn create_on_all(script: &Script, name: &str, counts: [&str; 3]) -> Vec<Status> {
@@ -13,12 +14,12 @@ fn create_on_all(script: &Script, name: &str, counts: [&str; 3]) -> Vec<Status> 
         let settings = [("n", counts[host]), ("reuse_name", "yes")];
         script.send_keyspace(host, KeyspaceAction::Create, name, &settings).await.header.status
     };
-    script.world.sim.block_on(join_all((0..3).map(create)))
+    script.block_on(join_all((0..3).map(create)))
 }
 
 fn find_n(script: &Script, host: usize, name: &str) -> usize {
     let list = script.send_keyspace(host, KeyspaceAction::List, name, &[]);
-    let listed = KeyspaceReply::decode(&script.world.sim.block_on(list).body).unwrap().keyspaces;
+    let listed = KeyspaceReply::decode(&script.block_on(list).body).unwrap().keyspaces;
     listed[0].settings.iter().find(|(setting, _)| setting == "n").unwrap().1.parse().unwrap()
 }
 
@@ -54,10 +55,10 @@ fn node_that_has_not_noticed_its_cut_creates_nothing() {
 fn dropped_name_is_reused_once() {
     let mut script = Script::start_without_stale_nodes();
     create_on_all(&script, "carts", ["2"; 3]);
-    script.world.sim.block_on(script.send_keyspace(0, KeyspaceAction::Drop, "carts", &[]));
+    script.block_on(script.send_keyspace(0, KeyspaceAction::Drop, "carts", &[]));
     script.world.run_for(START_TIME);
     script.while_stopped(&[0, 1, 2], |_| ());
-    assert_eq!(create_on_all(&script, "carts", ["2"; 3]), [Status::Error(ErrorCode::Busy); 3]);
+    assert_eq!(create_on_all(&script, "carts", ["2"; 3]), [BUSY; 3]);
     script.world.run_for(START_TIME);
     let replies = create_on_all(&script, "carts", ["1", "2", "3"]);
     assert!(has_one_winner(&script, "carts", &replies), "{replies:?}");

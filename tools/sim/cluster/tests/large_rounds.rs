@@ -25,7 +25,7 @@ pub fn store_large_values(script: &Script, keys: Vec<Vec<u8>>, bytes: usize) -> 
 
 /// Sends the commands in turn through the first `hosts` nodes.
 fn expire_all(script: &Script, keys: &[String], hosts: usize) -> Vec<String> {
-    script.world.sim.block_on(join_all(keys.iter().enumerate().map(async |(at, key)| {
+    script.block_on(join_all(keys.iter().enumerate().map(async |(at, key)| {
         script.exchange_redis(at % hosts, &format!("EXPIRE {key} 1000")).await
     })))
 }
@@ -83,7 +83,7 @@ fn rounds_on_the_largest_values_wait_for_a_slow_replica() {
     let keys = Vec::from_iter(build_keys("k", 200).into_iter().filter(is_led).take(6));
     let keys = store_large_values(&script, keys, 6 << 20);
     script.world.peer_network.slow_down(2, 0, 4500);
-    let env = script.world.sim.node_env("clients");
+    let env = script.client_env();
     let before = env.now();
     let replies = expire_all(&script, &keys, 1);
     assert!(replies.iter().all(|reply| reply.starts_with(":1")), "{replies:?}");

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use coronet_lsm::inspect::{WalContent, check_segment_contents};
 use coronet_net::codec::{GetReply, PutBody, Request, SelectiveGet};
-use coronet_net::{Mutation, Op, Quorum, RequestHeader, Status, TypedValue};
+use coronet_net::{Mutation, Op, Quorum, RequestHeader, TypedValue};
 use coronet_probe::{Bug, Mark, Watch};
 use coronet_ring::data_types::{DataType, Selection};
 use coronet_sim_cluster::Reply;
-use coronet_sim_cluster::cluster::requests::connect;
 
 use crate::script::Script;
 
@@ -20,7 +19,7 @@ fn add_members(script: &Script, members: impl Iterator<Item = u8>, w: Quorum) {
     let value = &Mutation::add_members(members.map(|member| [member])).encode();
     let request = Request::Mutate(PutBody { key: KEY, context: &[], value });
     let header = RequestHeader { w, ..RequestHeader::new(Op::Mutate, 0) };
-    assert_eq!(script.call(0, &request, &header).header.status, Status::Ok);
+    script.expect_ok(0, &request, &header);
 }
 
 fn decode_members(reply: &Reply) -> Vec<u8> {
@@ -33,18 +32,15 @@ fn decode_members(reply: &Reply) -> Vec<u8> {
 fn select_member(script: &Script, host: usize, member: u8, r: Quorum) -> Vec<u8> {
     let get = SelectiveGet { key: KEY, selection: &Selection::encode(DataType::Set, [[member]]) };
     let header = RequestHeader { r, ..RequestHeader::new(Op::Get, 0) };
-    let env = script.world.sim.node_env("clients");
-    let node = script.world.directory.borrow()[host].clone().unwrap();
-    decode_members(&script.world.sim.block_on(async {
-        let client = connect(&env, &node).await.unwrap();
+    decode_members(&script.block_on(async {
+        let client = script.connect(host).await;
         let encode = |header: &_, out: &mut _| get.start_frame(header, out).finish();
         client.send_encoded(&header, encode).recv().await.unwrap()
     }))
 }
 
 fn count_stored_members(script: &Script, host: usize) -> usize {
-    let header = RequestHeader { r: Quorum(1), ..RequestHeader::new(Op::Get, 0) };
-    decode_members(&script.call(host, &Request::Get { key: KEY }, &header)).len()
+    decode_members(&script.get(host, KEY, Quorum(1))).len()
 }
 
 #[test]

@@ -5,13 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{AdminRequest, ClusterRequest, GetReply, MutateReply, PutBody, Request};
+use coronet_net::codec::{AdminRequest, GetReply, MutateReply, PutBody, Request};
 use coronet_net::{Mutation, Op, Quorum, QuorumMode, RequestFlags, RequestHeader, Status};
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, Expiry, NodeId};
 use coronet_sim::Faults;
 
-use crate::script::{START_TIME, Script, build_keys, bury_value, put_scattered_keys};
+use crate::script::{START_TIME, Script, build_keys, bury_value, cut_link, put_scattered_keys};
+use crate::support::build_put;
 
 #[test]
 fn only_copy_on_a_stale_node_outlasts_the_collection_of_its_later_writes() {
@@ -128,10 +129,7 @@ fn restored_node_retains_what_it_has_accepted_before_a_restart() {
 
 fn check_writes_of_a_restored_node(before_contact: impl FnOnce(&mut Script)) {
     let mut script = Script::start();
-    let context = script.put(0, b"deleted", None);
-    let copy = script.copy_disk(0);
-    script.delete(0, b"deleted", &context);
-    script.settle();
+    let copy = script.copy_ghost(b"deleted");
     script.cut_off(0);
     script.restore_disk(0, &copy);
     script.put(0, b"key", None);
@@ -174,8 +172,7 @@ fn returning_node_takes_no_ghost_from_a_restored_replica() {
     script.while_stopped(&[1], |world| {
         world.hosts[1].env.disk().restore(&copy);
         world.peer_network.heal(world.normal_conditions);
-        world.peer_network.cut(1, 2);
-        world.peer_network.cut(2, 1);
+        cut_link(world, 1, 2);
     });
     script.world.run_for(START_TIME);
     script.heal();
@@ -186,19 +183,16 @@ fn returning_node_takes_no_ghost_from_a_restored_replica() {
 fn ghost_beside_a_write_that_the_source_has_missed_is_dropped() {
     let mut script = Script::start();
     let key = b"key";
-    let header = RequestHeader { r: Quorum::ALL, ..RequestHeader::new(Op::Get, 0) };
-    let absent = script.call(0, &Request::Get { key }, &header);
+    let (absent, _) = script.read_all(key);
     let context = script.put(1, key, None);
     let copy = script.copy_disk(0);
     script.delete(1, key, &context);
     script.settle();
     script.cut_off(0);
     script.restore_disk(0, &copy);
-    let context = GetReply::decode(&absent.body).unwrap().context();
-    script.write(0, &Request::Put(PutBody { key, context, value: b"new" }), None);
+    script.write(0, &Request::Put(PutBody { key, context: &absent, value: b"new" }), None);
     script.heal();
-    let reply = script.call(0, &Request::Get { key }, &header);
-    assert!(GetReply::decode(&reply.body).unwrap().iter().map(|it| it.value).eq([b"new"]));
+    assert_eq!(script.read_all(key).1, [b"new"]);
 }
 
 #[test]
@@ -207,9 +201,9 @@ fn node_on_a_recent_checkpoint_answers_no_read_before_it_is_rebuilt() {
     script.settle();
     script.cut_off(2);
     script.operate(0, &Request::Admin(AdminRequest::Checkpoint { name: "recent" }));
-    let request = Request::Put(PutBody { key: b"key", context: &[], value: b"v" });
+    let request = build_put(b"key", b"v");
     let header = RequestHeader { w: Quorum(2), ..RequestHeader::new(Op::Put, 0) };
-    assert_eq!(script.call(0, &request, &header).header.status, Status::Ok);
+    script.expect_ok(0, &request, &header);
     script.while_stopped(&[0], |world| {
         let env = &world.hosts[0].env;
         for (from, to) in [("/var/node", "/var/old"), ("/var/old/checkpoints/recent", "/var/node")]
@@ -217,9 +211,7 @@ fn node_on_a_recent_checkpoint_answers_no_read_before_it_is_rebuilt() {
             world.sim.block_on(env.rename(Path::new(from), Path::new(to))).unwrap();
         }
         world.peer_network.heal(world.normal_conditions);
-        for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1)] {
-            world.peer_network.cut(from, to);
-        }
+        [0, 2].into_iter().for_each(|other| cut_link(world, 1, other));
     });
     let status = script.read(2, b"key", Quorum(2));
     assert!(matches!(status, Status::Error(_)), "{status:?}");
@@ -238,9 +230,7 @@ fn drain_node(script: &Script, old: NodeId) {
     let mut nodes = table.nodes().to_vec();
     nodes.iter_mut().for_each(|node| node.weight = u32::from(node.id != old));
     let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes).unwrap();
-    let mut command = Vec::new();
-    Command::Begin { target, lost: [].into(), counts: [].into() }.encode(&mut command);
-    script.operate(1, &Request::Cluster(ClusterRequest::Change(&command)));
+    script.change_topology(1, &Command::Begin { target, lost: [].into(), counts: [].into() });
 }
 
 #[test]
@@ -360,8 +350,7 @@ fn deletion_outlasts_the_time_to_live_for_a_replica_that_has_extended_the_value(
     for (key, _) in cases {
         script.redis(0, &format!("SET {key} old"));
     }
-    script.cut_off(0);
-    script.world.run_for(START_TIME * 3);
+    script.isolate(0);
     for (key, commands) in cases {
         assert_eq!(script.redis(0, &format!("PERSIST {key}")), "1");
         commands.iter().for_each(|command| drop(script.redis(1, command)));
@@ -378,14 +367,11 @@ fn mutation_through_a_replica_that_missed_an_extension_continues_the_value() {
         let value = &mutation.encode();
         let request = Request::Mutate(PutBody { key: b"key", context: &[], value });
         let header = RequestHeader { expiry, ..RequestHeader::new(Op::Mutate, 0) };
-        let reply = script.call(host, &request, &header);
-        assert_eq!(reply.header.status, Status::Ok);
-        MutateReply::decode(&reply.body).unwrap().result
+        MutateReply::decode(&script.expect_ok(host, &request, &header)).unwrap().result
     };
     let soon = Expiry(script.world.hosts[0].env.wall_micros() / 1000 + 9000);
     mutate(&script, 2, Mutation::increment(1), Some(soon));
-    script.world.peer_network.cut(0, 2);
-    script.world.peer_network.cut(2, 0);
+    cut_link(&script.world, 0, 2);
     script.world.run_for(START_TIME);
     // Only host 1 gets both the increment and the extension.
     mutate(&script, 0, Mutation::increment(10), None);

@@ -32,13 +32,7 @@ fn scripts_find_seeded_bugs() {
     use coronet_probe::Bug;
 
     for (bug, first) in [(Bug::StoppedScriptWrites, 0), (Bug::ScriptRunsTwice, 9)] {
-        let finds = |seed: &u64| {
-            let (report, _) = run_scripts(*seed, Some(bug));
-            report.violations.iter().any(|it| it.contains("not linearizable"))
-        };
-        let seed = (first..300).chain(0..first).find(finds);
-        let seed = seed.unwrap_or_else(|| panic!("{bug} is not found"));
-        println!("{bug}: seed {seed}");
-        assert_eq!(run_scripts(seed, None).0.violations, Vec::<String>::new(), "seed {seed}");
+        let run = |seed, bug| run_scripts(seed, bug).0;
+        crate::support::search_bug(bug, "not linearizable", (first..300).chain(0..first), run);
     }
 }

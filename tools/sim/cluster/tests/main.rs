@@ -42,4 +42,5 @@ mod script;
 mod seeded;
 mod several_keys;
 mod stepped;
+mod support;
 mod units;

@@ -2,31 +2,19 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::{ClusterRequest, KeyspaceAction, KeyspaceRequest, Request, Settings};
+use coronet_net::codec::{ClusterRequest, KeyspaceAction, Request};
 use coronet_net::{ErrorCode, Op, Quorum, RequestHeader, Status};
 use coronet_ring::topology::Command;
 use coronet_ring::topology::log::RefoundRequest;
-use coronet_ring::{Epoch, NodeId};
+use coronet_ring::{Epoch, NodeId, Topology};
 use coronet_sim_cluster::cluster::operator::{MISTAKE_KINDS, run};
-use coronet_sim_cluster::cluster::requests::connect;
 
-use crate::parallel::map_seeds;
 use crate::script::{START_TIME, Script};
+use crate::support::check_random_runs;
 
 #[test]
 fn no_mistake_loses_data_or_leaves_no_way_out() {
-    let reports = map_seeds(0..MISTAKE_KINDS, |seed| {
-        let report = run(seed, None);
-        if let Some(first) = report.violations.first() {
-            println!("seed {seed} FAILED: {}: {first}", report.setting);
-        }
-        report
-    });
-    let writes: u64 = reports.iter().map(|report| report.acknowledged).sum();
-    let mistakes: u64 = reports.iter().map(|report| report.faults).sum();
-    println!("{} seeds, {writes} writes acknowledged, {mistakes} mistakes", reports.len());
-    assert_eq!(reports.iter().filter(|report| !report.violations.is_empty()).count(), 0);
-    assert!(writes > mistakes);
+    check_random_runs(0..MISTAKE_KINDS, run);
 }
 
 #[cfg(debug_assertions)]
@@ -41,13 +29,20 @@ fn seeded_bugs_are_found() {
         (Bug::ReplacementsNotCounted, 12, "the old disk is barred"),
     ] {
         // These seeds begin with the same mistake.
-        let mut seeds = (0..40).map(|round| first_seed + round * MISTAKE_KINDS);
-        let finds =
-            |seed: &u64| run(*seed, Some(bug)).violations.iter().any(|it| it.contains(checker));
-        let seed = seeds.find(finds).unwrap_or_else(|| panic!("{bug} is not found"));
-        println!("{bug}: seed {seed}");
-        assert_eq!(run(seed, None).violations, Vec::<String>::new(), "seed {seed}");
+        let seeds = (0..40).map(|round| first_seed + round * MISTAKE_KINDS);
+        crate::support::search_bug(bug, checker, seeds, run);
     }
+}
+
+fn build_empty_change(known: &Topology) -> Command {
+    let target = known.table().with_epoch(Epoch(2));
+    Command::Begin { target, lost: [].into(), counts: [].into() }
+}
+
+/// Founds a new log on host 0.
+fn refound_log(script: &Script, known: &Topology) {
+    let request = RefoundRequest::new(known).encode();
+    script.operate(0, &Request::Cluster(ClusterRequest::Change(&request)));
 }
 
 #[test]
@@ -57,12 +52,8 @@ fn node_serves_nothing_if_a_new_log_has_missed_its_change() {
     let first = script.fetch_topology(0);
     script.cut_off(0);
     script.settle();
-    let mut change = Vec::new();
-    let target = first.table().with_epoch(Epoch(2));
-    Command::Begin { target, lost: [].into(), counts: [].into() }.encode(&mut change);
-    for (host, request) in [(1, change), (0, RefoundRequest::new(&first).encode())] {
-        script.operate(host, &Request::Cluster(ClusterRequest::Change(&request)));
-    }
+    script.change_topology(1, &build_empty_change(&first));
+    refound_log(&script, &first);
     script.heal();
     assert!(matches!(script.read(1, b"key", Quorum(1)), Status::Error(_)));
     assert_eq!(script.read(0, b"key", Quorum(1)), Status::Ok);
@@ -75,17 +66,12 @@ fn new_log_drops_a_command_that_waits_for_the_old_one() {
     script.cut_off(0);
     script.settle();
     let mut change = Vec::new();
-    let target = first.table().with_epoch(Epoch(2));
-    Command::Begin { target, lost: [].into(), counts: [].into() }.encode(&mut change);
-    let (sim, node) = (&script.world.sim, script.world.directory.borrow()[0].clone().unwrap());
-    let client = sim.block_on(connect(&sim.node_env("clients"), &node)).unwrap();
+    build_empty_change(&first).encode(&mut change);
+    let (sim, client) = (&script.world.sim, script.block_on(script.connect(0)));
     let request = Request::Cluster(ClusterRequest::Change(&change));
     let mut replies = client.send(&request, &RequestHeader::new(Op::Cluster, 0), None);
     sim.run_for(START_TIME);
-    script.operate(
-        0,
-        &Request::Cluster(ClusterRequest::Change(&RefoundRequest::new(&first).encode())),
-    );
+    refound_log(&script, &first);
     assert!(matches!(sim.block_on(replies.recv()).unwrap().header.status, Status::Error(_)));
     script.settle();
     assert_eq!(script.fetch_topology(0).table(), first.table());
@@ -94,17 +80,12 @@ fn new_log_drops_a_command_that_waits_for_the_old_one() {
 #[test]
 fn node_that_has_missed_a_keyspace_never_creates_it_again() {
     let create = |script: &Script, host, n| {
-        let mut buffer = Vec::new();
-        let settings = Settings::encode([("n", n)], &mut buffer);
-        let request = KeyspaceRequest { action: KeyspaceAction::Create, name: "z", settings };
-        script
-            .call(host, &Request::Keyspace(request), &RequestHeader::new(Op::Keyspace, 0))
-            .header
-            .status
+        let settings = [("n", n)];
+        let creation = script.send_keyspace(host, KeyspaceAction::Create, "z", &settings);
+        script.block_on(creation).header.status
     };
     let mut script = Script::start_without_stale_nodes();
-    script.cut_off(0);
-    script.world.run_for(START_TIME * 3);
+    script.isolate(0);
     assert_eq!(create(&script, 1, "1"), Status::Ok);
     let unavailable = Status::Error(ErrorCode::NotEnoughReplicas);
     assert_eq!(create(&script, 0, "3"), unavailable);
@@ -113,23 +94,24 @@ fn node_that_has_missed_a_keyspace_never_creates_it_again() {
         script.world.sim.run_for(Duration::from_millis(10));
         create(&script, 0, "3")
     });
-    assert_eq!(
-        attempts.find(|it| *it != unavailable),
-        Some(Status::Error(ErrorCode::InvalidArgument))
-    );
+    let refusal = attempts.find(|it| *it != unavailable);
+    assert_eq!(refusal, Some(Status::Error(ErrorCode::InvalidArgument)));
+}
+
+/// Host 0 is cut off and has founded a new log. Returns its node.
+fn start_with_refounded_node() -> (Script, NodeId) {
+    let mut script = Script::start_without_stale_nodes();
+    script.put(1, b"key", None);
+    let (first, node) = (script.fetch_topology(0), script.find_node(0));
+    script.cut_off(0);
+    script.settle();
+    refound_log(&script, &first);
+    (script, node)
 }
 
 #[test]
 fn node_that_is_given_up_bars_no_member_with_a_new_log() {
-    let mut script = Script::start_without_stale_nodes();
-    script.put(1, b"key", None);
-    let (first, lost) = (script.fetch_topology(0), script.find_node(0));
-    script.cut_off(0);
-    script.settle();
-    script.operate(
-        0,
-        &Request::Cluster(ClusterRequest::Change(&RefoundRequest::new(&first).encode())),
-    );
+    let (mut script, lost) = start_with_refounded_node();
     remove_nodes(&script, 1, |node| node == lost);
     assert!((0..2000).any(|_| {
         script.world.sim.run_for(Duration::from_millis(10));
@@ -144,15 +126,7 @@ fn node_that_is_given_up_bars_no_member_with_a_new_log() {
 
 #[test]
 fn of_two_sides_that_have_removed_each_other_the_older_log_serves() {
-    let mut script = Script::start_without_stale_nodes();
-    script.put(1, b"key", None);
-    let (first, lone) = (script.fetch_topology(0), script.find_node(0));
-    script.cut_off(0);
-    script.settle();
-    script.operate(
-        0,
-        &Request::Cluster(ClusterRequest::Change(&RefoundRequest::new(&first).encode())),
-    );
+    let (mut script, lone) = start_with_refounded_node();
     remove_nodes(&script, 0, |node| node != lone);
     remove_nodes(&script, 1, |node| node == lone);
     script.world.run_for(START_TIME * 4);
@@ -169,7 +143,5 @@ pub fn remove_nodes(script: &Script, host: usize, is_lost: impl Fn(NodeId) -> bo
     let staying = known.table().nodes().iter().filter(|node| !is_lost(node.id)).cloned().collect();
     let target = known.table().rebalance(Epoch(2), staying).unwrap();
     let lost = known.nodes().into_iter().filter(|node| is_lost(*node)).collect();
-    let mut change = Vec::new();
-    Command::Begin { target, lost, counts: [].into() }.encode(&mut change);
-    script.operate(host, &Request::Cluster(ClusterRequest::Change(&change)));
+    script.change_topology(host, &Command::Begin { target, lost, counts: [].into() });
 }

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{
-    ConditionalReply, GetReply, KeyspaceAction, MutateReply, PutBody, PutReply, Request,
-};
+use coronet_net::codec::{ConditionalReply, MutateReply, PutBody, PutReply, Request};
 use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestFlags, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
@@ -15,6 +13,7 @@ use coronet_sim_cluster::Reply;
 use futures_util::future::{join, join_all};
 
 use crate::script::{START_TIME, Script};
+use crate::support::{assert_holds_only_without, build_put};
 
 const LINEARIZABLE: [(&str, &str); 1] = [("linearizable", "yes")];
 
@@ -28,30 +27,27 @@ pub fn start(setting: &str, bug: Option<Bug>) -> Script {
 
 /// The history must end well, but not with the bug.
 pub fn check_trap(setting: &str, bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
-    assert!(ends_well(&mut start(setting, None)));
-    if cfg!(debug_assertions) {
-        assert!(!ends_well(&mut start(setting, Some(bug))), "{bug}");
-    }
+    assert_holds_only_without(bug, |bug| ends_well(&mut start(setting, bug)));
 }
 
 /// Sends two commands through two nodes, the second after this delay.
 pub fn race(script: &Script, first: &str, delay: Duration, second: &str) {
-    let env = script.world.sim.node_env("clients");
+    let env = script.client_env();
     let delayed = async {
         env.sleep(delay).await;
         script.send_redis(0, second).await
     };
-    script.world.sim.block_on(join(script.send_redis(1, first), delayed));
+    script.block_on(join(script.send_redis(1, first), delayed));
 }
 
 /// Whether 30 simultaneous increments through all nodes get as many numbers.
 pub fn are_numbers_unique(script: &Script, commands: [&str; 2]) -> bool {
-    let env = &script.world.sim.node_env("clients");
+    let env = &script.client_env();
     let increments = (0..30).map(|client| async move {
         env.sleep(Duration::from_micros(client as u64 * 50)).await;
         script.send_redis(client % 3, commands[client % 2]).await
     });
-    BTreeSet::from_iter(script.world.sim.block_on(join_all(increments))).len() == 30
+    BTreeSet::from_iter(script.block_on(join_all(increments))).len() == 30
 }
 
 #[test]
@@ -65,14 +61,14 @@ fn lifetime_has_one_winner_although_its_clients_have_waited_for_a_silent_node() 
         check_trap("N=3", Bug::LifetimeRunsWhileWaiting, |script| {
             // One of the nodes leads the key.
             (0..3).all(|silent| {
-                let env = script.world.sim.node_env("clients");
+                let env = script.client_env();
                 let end = (env.wall_micros() / 1000 + 900).to_string();
                 let command = &command.replace('#', "key").replace('%', &end);
                 script.cut_off(silent);
                 let start = env.now();
                 let clients =
                     (0..10).map(|it| script.exchange_redis((silent + 1 + it % 2) % 3, command));
-                let replies = script.world.sim.block_on(join_all(clients));
+                let replies = script.block_on(join_all(clients));
                 let lifetimes = 1 + env.now().since(start).as_millis() as usize / 900;
                 script.heal();
                 let winners = replies.iter().filter(|reply| reply.starts_with(success)).count();
@@ -101,7 +97,7 @@ fn first_increment_of_a_number_succeeds_while_a_node_hangs() {
     let script = &mut start("N=3", None);
     script.world.pause_process(2);
     let count = async |key| script.send_redis(0, &format!("SET {key} 1\nINCR {key}")).await;
-    assert_eq!(script.world.sim.block_on(join_all((0..12).map(count))), ["2"; 12]);
+    assert_eq!(script.block_on(join_all((0..12).map(count))), ["2"; 12]);
     script.world.resume_process(2);
     script.settle();
     assert!((0..12).all(|key| script.redis(2, &format!("GET {key}")) == "2"));
@@ -112,7 +108,7 @@ fn other_clients_stay_writable_where_redis_commands_are_refused() {
     let script = &mut start("N=3", None);
     script.cut_off(0);
     script.settle();
-    let refusal = script.world.sim.block_on(script.exchange_redis(0, "SET k v"));
+    let refusal = script.try_redis(0, "SET k v");
     assert!(refusal.starts_with("-NOREPLICAS"), "{refusal}");
     assert_eq!(put(script, &[], b"v", Quorum::AVAILABLE).header.status, Status::Ok);
     script.redis(0, "CORONET.PUT k chosen W available");
@@ -131,14 +127,10 @@ fn transaction_reads_the_lifetime_that_its_round_has_stored() {
 fn redis_client_misses_no_acknowledged_write_unless_the_operator_has_chosen_availability() {
     let is_never_stale = |script: &mut Script| {
         (0..10).for_each(|key| drop(script.redis(1, &format!("SET {key} old"))));
-        script.cut_off(0);
-        script.world.run_for(START_TIME * 3);
+        script.isolate(0);
         (0..10).all(|key| {
-            let send = |host, command: String| {
-                script.world.sim.block_on(script.exchange_redis(host, &command))
-            };
-            let is_set = send(0, format!("SET {key} new")).starts_with("+OK");
-            let found = send(1, format!("GET {key}"));
+            let is_set = script.try_redis(0, &format!("SET {key} new")).starts_with("+OK");
+            let found = script.try_redis(1, &format!("GET {key}"));
             !is_set || found.starts_with('-') || found.contains("new")
         })
     };
@@ -149,20 +141,14 @@ fn redis_client_misses_no_acknowledged_write_unless_the_operator_has_chosen_avai
 #[test]
 fn set_is_not_hidden_behind_a_condition_on_the_value_that_it_replaces() {
     let plain_set_wins = |script: &mut Script| {
-        let mut even = script.world.normal_conditions;
-        (even.delay, even.late) = (200, 0);
-        script.world.peer_network.heal(even);
+        script.set_delay(200);
         [0, 2].into_iter().for_each(|to| script.world.peer_network.slow_down(1, to, 10));
         (0..60).all(|key| {
             script.redis(0, &format!("SET {key} old"));
             script.world.run_for(Duration::from_millis(100));
             let delay = Duration::from_micros(key * 50);
-            race(
-                script,
-                &format!("SET {key} reset"),
-                delay,
-                &format!("SET {key} swapped IFEQ old"),
-            );
+            let swap = format!("SET {key} swapped IFEQ old");
+            race(script, &format!("SET {key} reset"), delay, &swap);
             script.redis(2, &format!("GET {key}")) == "reset"
         })
     };
@@ -174,13 +160,13 @@ fn round_sees_the_commit_that_waits_for_its_sync() {
     check_trap("N=3", Bug::PromiseAwaitsNoSync, |script| {
         let slow = Latency { sync: Latency::default().sync * 20, slow: 0, ..Latency::default() };
         script.world.hosts.iter().for_each(|host| host.env.disk().set_latency(slow.clone()));
-        let (script, env) = (&*script, &script.world.sim.node_env("clients"));
+        let (script, env) = (&*script, &script.client_env());
         (0..100).all(|key| {
             let increments = join_all((0..3).map(async |host| {
                 env.sleep(Duration::from_micros(5 * key * key * host)).await;
                 script.send_redis(host as usize, &format!("INCR {key}")).await
             }));
-            BTreeSet::from_iter(script.world.sim.block_on(increments)).len() == 3
+            BTreeSet::from_iter(script.block_on(increments)).len() == 3
         })
     });
 }
@@ -202,8 +188,7 @@ fn keyspace_has_its_order_on_all_nodes_once_the_switch_is_acknowledged() {
             (1..3).for_each(|to| script.world.peer_network.slow_down(0, to, factor));
         };
         slow_down(6000);
-        let alter = script.send_keyspace(0, KeyspaceAction::Alter, "default", &LINEARIZABLE);
-        assert_eq!(script.world.sim.block_on(alter).header.status, Status::Ok);
+        assert_eq!(script.try_alter_default_keyspace(&LINEARIZABLE), Status::Ok);
         slow_down(1);
         are_numbers_unique(script, ["INCR before"; 2])
     });
@@ -251,7 +236,7 @@ fn write_that_has_asked_a_silent_replica_turns_to_the_other() {
         script.cut_off(silent);
         let writes = (0..20).map(|n| format!("SET key{n} value")).collect::<Vec<_>>();
         let replies = join_all(writes.iter().map(|write| script.send_redis(0, write)));
-        assert_eq!(script.world.sim.block_on(replies), ["OK"; 20]);
+        assert_eq!(script.block_on(replies), ["OK"; 20]);
     }
 }
 
@@ -261,7 +246,7 @@ fn first_increment_of_a_number_succeeds_although_its_leader_is_silent() {
     script.alter_default_keyspace(&LINEARIZABLE);
     let send_all = |command: &str| {
         let commands = Vec::from_iter((0..12).map(|key| command.replace('#', &key.to_string())));
-        script.world.sim.block_on(join_all(commands.iter().map(|it| script.send_redis(0, it))))
+        script.block_on(join_all(commands.iter().map(|it| script.send_redis(0, it))))
     };
     send_all("SET # 5");
     script.cut_off(1);
@@ -271,10 +256,7 @@ fn first_increment_of_a_number_succeeds_although_its_leader_is_silent() {
 #[test]
 fn switch_is_refused_or_in_doubt_while_a_node_is_cut_off() {
     let mut script = start("N=3", None);
-    let switch = |script: &Script| {
-        let alter = script.send_keyspace(0, KeyspaceAction::Alter, "default", &LINEARIZABLE);
-        script.world.sim.block_on(alter).header.status
-    };
+    let switch = |script: &Script| script.try_alter_default_keyspace(&LINEARIZABLE);
     script.cut_off(2);
     assert_eq!(switch(&script), Status::Error(ErrorCode::InDoubt));
     assert_eq!(switch(&script), Status::Error(ErrorCode::NotEnoughReplicas));
@@ -299,10 +281,8 @@ fn put(script: &Script, context: &[u8], value: &[u8], w: Quorum) -> Reply {
 
 /// The sorted values and the context.
 fn get(script: &Script, host: usize) -> (Vec<Vec<u8>>, Vec<u8>) {
-    let reply = script.call(host, &Request::Get { key: b"k" }, &RequestHeader::new(Op::Get, 0));
-    let found = GetReply::decode(&reply.body).unwrap();
-    let values = BTreeSet::from_iter(found.iter().map(|sibling| sibling.value.to_vec()));
-    (values.into_iter().collect(), found.context().to_vec())
+    let (context, values) = script.read_values(host, b"k", Quorum::DEFAULT);
+    (BTreeSet::from_iter(values).into_iter().collect(), context)
 }
 
 #[test]
@@ -342,7 +322,7 @@ fn ordered_write_waits_for_more_replicas_on_request_and_never_for_fewer() {
     script.alter_default_keyspace(&[("linearizable", "no"), ("w", "all")]);
     script.cut_off(2);
     script.settle();
-    let deletion = script.world.sim.block_on(script.exchange_redis(0, "DEL k"));
+    let deletion = script.try_redis(0, "DEL k");
     assert!(deletion.starts_with("-NOREPLICAS"), "{deletion}");
 }
 
@@ -354,7 +334,7 @@ fn replica_that_lags_does_not_refuse_a_mutation_for_a_value_that_is_gone() {
         script.world.run_for(START_TIME);
         (1..3).for_each(|from| script.world.peer_network.slow_down(from, 0, 200));
         script.redis(1, "DEL k");
-        script.world.sim.block_on(script.exchange_redis(0, "SADD k member")) == ":1\r\n"
+        script.try_redis(0, "SADD k member") == ":1\r\n"
     });
 }
 
@@ -383,7 +363,7 @@ fn with_given_token(op: Op) -> RequestHeader {
 fn any_number_of_conditions_is_false_and_none_of_them_is_applied_late() {
     check_trap("N=3", Bug::EvictedRefusalIgnored, |script| {
         script.redis(0, "SET k taken");
-        let first_attempt = Some(script.world.sim.node_env("clients").wall_micros());
+        let first_attempt = Some(script.client_env().wall_micros());
         let header = with_given_token(Op::Put);
         for token in 0..1100 {
             assert_eq!(put_if(script, Condition::Absent, &[], token, header), Ok(false));
@@ -419,18 +399,20 @@ fn context_from_a_history_that_a_restore_has_undone_meets_no_condition() {
     });
 }
 
+fn send_with_token(script: &Script, request: &Request<'_>) -> Reply {
+    script.call_with_token(0, request, &with_given_token(request.op()), Some(&[7; 16]))
+}
+
 #[test]
 fn used_token_with_another_request_names_another_write() {
     check_trap("N=3", Bug::TokenNotBound, |script| {
-        let send = |request: Request<'_>| {
-            script.call_with_token(0, &request, &with_given_token(request.op()), Some(&[7; 16]))
-        };
         for value in [&b"first"[..], b"second", b"first"] {
-            send(Request::Put(PutBody { key: b"k", context: &[], value }));
+            send_with_token(script, &build_put(b"k", value));
         }
         let results = [1, 10, 10].map(|amount| {
             let value = &Mutation::increment(amount).encode();
-            let reply = send(Request::Mutate(PutBody { key: b"n", context: &[], value }));
+            let request = Request::Mutate(PutBody { key: b"n", context: &[], value });
+            let reply = send_with_token(script, &request);
             MutateReply::decode(&reply.body).unwrap().result
         });
         get(script, 1).0 == [b"second"] && results == [1, 11, 11]
@@ -442,14 +424,11 @@ fn used_token_with_another_request_names_another_write() {
 #[test]
 fn repetition_that_spans_an_upgrade_changes_nothing() {
     let is_applied_once = |bug| {
-        let mut script = Script::start_configured("N=3", 3600, Some(Bug::TokenNotBound), |_| {});
+        let mut script = Script::start_with_bug("N=3", 3600, Some(Bug::TokenNotBound));
         let send_both = |script: &Script| {
-            let send = |request: Request<'_>| {
-                script.call_with_token(0, &request, &with_given_token(request.op()), Some(&[7; 16]))
-            };
-            send(Request::Put(PutBody { key: b"k", context: &[], value: b"first" }));
+            send_with_token(script, &build_put(b"k", b"first"));
             let value = &Mutation::increment(1).encode();
-            send(Request::Mutate(PutBody { key: b"n", context: &[], value }));
+            send_with_token(script, &Request::Mutate(PutBody { key: b"n", context: &[], value }));
         };
         send_both(&script);
         script.redis(1, "SET k second");

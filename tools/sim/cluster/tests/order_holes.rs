@@ -3,29 +3,24 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{KeyListBuf, KeyspaceAction, PutBody, Request};
+use coronet_net::codec::{KeyListBuf, PutBody, Request};
 use coronet_net::front_end::FrontEndProtocol;
-use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestHeader, Status};
+use coronet_net::{ErrorCode, Mutation, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_sim::{Faults, Latency};
 use coronet_sim_cluster::cluster::requests::open_socket;
-use coronet_sim_cluster::cluster::world::World;
 use futures_util::future::{join, join_all};
 use tokio::io::AsyncWriteExt;
 
-use crate::hot_keys::set_delay;
 use crate::order::{are_numbers_unique, check_trap, start};
-use crate::script::{START_TIME, Script};
+use crate::script::{START_TIME, Script, cut_link};
 
 /// Host 0 is standalone. The others wait for it as the third of their initial nodes.
 fn start_standalone(bug: Option<Bug>) -> Script {
     Script::start_prepared("N=3", 3600, bug, |world| {
         world.use_default_resp_settings();
         world.hosts[0].settings_mut().initial_nodes.clear();
-        for other in 1..3 {
-            world.peer_network.cut(0, other);
-            world.peer_network.cut(other, 0);
-        }
+        (1..3).for_each(|other| cut_link(world, 0, other));
     })
 }
 
@@ -36,7 +31,7 @@ fn are_extended_keys_never_absent(
     renewal: &str,
     is_absent: impl AsyncFn(&Script, &str) -> bool,
 ) -> bool {
-    let env = &script.world.sim.node_env("clients");
+    let env = &script.client_env();
     // An object outlasts its value for the first minute or so, for the sake of its tokens.
     let lifetime = Duration::from_secs(180);
     let (first, first_millis) = (env.now().after(lifetime), env.wall_micros() / 1000 + 180_000);
@@ -60,7 +55,7 @@ fn are_extended_keys_never_absent(
         let (reply, absences) = join(renew, reads).await;
         [":1\r\n", "+OK\r\n"].contains(&&*reply).then(|| absences.contains(&true))
     });
-    let extended = Vec::from_iter(script.world.sim.block_on(join_all(races)).into_iter().flatten());
+    let extended = Vec::from_iter(script.block_on(join_all(races)).into_iter().flatten());
     assert!(extended.len() > 5, "only {} extensions came in time", extended.len());
     !extended.contains(&true)
 }
@@ -113,16 +108,14 @@ fn node_that_has_stood_still_undoes_no_write_of_the_clients_that_have_left_it() 
     ];
     for ((protocol, request), connects_first) in requests.into_iter().zip([true, false, true]) {
         check_trap("N=3", Bug::StalledCoreReadsOn, |script| {
-            let env = script.world.sim.node_env("clients");
-            let connect = |world: &World| {
-                let node = world.directory.borrow()[0].clone().unwrap();
-                open_socket(&env, node, protocol).unwrap()
-            };
-            let early = connects_first.then(|| connect(&script.world));
+            let env = script.client_env();
+            let connect =
+                |script: &Script| open_socket(&env, script.transport(0), protocol).unwrap();
+            let early = connects_first.then(|| connect(script));
             script.world.run_for(START_TIME);
             script.world.pause_process(0);
-            let mut stream = early.unwrap_or_else(|| connect(&script.world));
-            script.world.sim.block_on(stream.write_all(request.as_bytes())).unwrap();
+            let mut stream = early.unwrap_or_else(|| connect(script));
+            script.block_on(stream.write_all(request.as_bytes())).unwrap();
             script.redis(1, "SET k new");
             script.world.run_for(Duration::from_millis(1200));
             script.world.resume_process(0);
@@ -151,7 +144,7 @@ fn standalone_node_that_becomes_one_of_three_grants_no_lock_again() {
             // The empty nodes answer each other first.
             (1..3).for_each(|to| script.world.peer_network.slow_down(0, to, 300));
             let take = format!("SET lock{key} bob NX");
-            replies.push(script.world.sim.block_on(script.exchange_redis(1, &take)));
+            replies.push(script.try_redis(1, &take));
         }
         script.heal();
         !replies.iter().any(|it| it.starts_with("+OK"))
@@ -167,15 +160,8 @@ fn standalone_node_that_becomes_one_of_three_grants_no_lock_again() {
 fn switch_is_not_confirmed_by_a_node_that_would_forget_it() {
     check_trap("N=3", Bug::SwitchNotStored, |script| {
         script.world.choose_availability();
-        let switch = |script: &Script| {
-            let alter = script.send_keyspace(
-                0,
-                KeyspaceAction::Alter,
-                "default",
-                &[("linearizable", "yes")],
-            );
-            script.world.sim.block_on(alter).header.status
-        };
+        let switch =
+            |script: &Script| script.try_alter_default_keyspace(&[("linearizable", "yes")]);
         let disk = script.world.hosts[1].env.disk();
         disk.set_faults(Faults { capacity: Some(disk.used()), ..Faults::none() });
         let mut status = switch(script);
@@ -201,8 +187,7 @@ fn change_of_a_keyspace_holds_on_all_reachable_nodes_once_it_is_acknowledged() {
     let script = &mut start("N=3", None);
     script.alter_default_keyspace(&[("w", "1")]);
     (1..3).for_each(|to| script.world.peer_network.slow_down(0, to, 1000));
-    let alter = script.send_keyspace(0, KeyspaceAction::Alter, "default", &[("w", "quorum")]);
-    assert_eq!(script.world.sim.block_on(alter).header.status, Status::Ok);
+    assert_eq!(script.try_alter_default_keyspace(&[("w", "quorum")]), Status::Ok);
     (1..3).for_each(|to| script.world.peer_network.slow_down(0, to, 1));
     assert!(are_numbers_unique(script, ["INCR k"; 2]));
 }
@@ -215,11 +200,10 @@ fn round_sees_the_plain_write_that_its_own_replica_has_missed() {
             let key = format!("counter:{number}");
             script.redis(1, &format!("INCR {key}"));
             script.heal();
-            set_delay(script, 1000);
+            script.set_delay(1000);
             script.world.peer_network.slow_down(2, 0, 500);
             let body = PutBody { key: key.as_bytes(), context: &[], value: &increment };
-            let plain = script.call(2, &Request::Mutate(body), &RequestHeader::new(Op::Mutate, 0));
-            assert_eq!(plain.header.status, Status::Ok);
+            script.operate(2, &Request::Mutate(body));
             script.redis(0, &format!("INCR {key}")) == "3"
         })
     });

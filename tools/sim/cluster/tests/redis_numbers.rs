@@ -6,12 +6,12 @@ use coronet_lsm::env::Env;
 use coronet_probe::Bug;
 use futures_util::future::join;
 
-use crate::script::{START_TIME, Script, check_trap};
+use crate::script::{START_TIME, Script, check_trap, cut_link};
 
 #[test]
 fn first_increment_retains_a_simultaneous_change_of_expiry() {
     let script = Script::start_without_stale_nodes();
-    let env = script.world.sim.node_env("clients");
+    let env = script.client_env();
     script.redis(0, "SET probe 1");
     let start = env.now();
     script.redis(0, "INCR probe");
@@ -28,7 +28,7 @@ fn first_increment_retains_a_simultaneous_change_of_expiry() {
             script.send_redis(1, &change).await
         };
         let increment = format!("INCR {round}");
-        let replies = script.world.sim.block_on(join(script.send_redis(0, &increment), change));
+        let replies = script.block_on(join(script.send_redis(0, &increment), change));
         assert_eq!(replies.0, "11");
         assert_eq!(script.redis(2, &format!("EXPIRETIME {round}")), expected, "round {round}");
     }
@@ -36,8 +36,7 @@ fn first_increment_retains_a_simultaneous_change_of_expiry() {
 
 #[test]
 fn last_node_changes_the_expiry_of_a_number() {
-    let mut script = Script::start_without_stale_nodes();
-    script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+    let mut script = Script::start_with_available_quorums();
     script.redis(0, "SET k 10");
     isolate(&mut script, 0);
     assert_eq!(script.redis(0, "EXPIREAT k 3000000000"), "1");
@@ -78,8 +77,7 @@ fn deletion_in_a_minority_removes_the_number_from_its_counter() {
 
 /// Each key has the number, and beside it a counter with 500 from before and 3 from after the SET.
 fn start_with_increments_beside(number: i64, keys: usize) -> Script {
-    let mut script = Script::start_without_stale_nodes();
-    script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+    let mut script = Script::start_with_available_quorums();
     isolate(&mut script, 0);
     let steps = [(1, "INCRBY", 500), (0, "SET", number), (1, "INCRBY", 1), (1, "INCRBY", 2)];
     for (host, command, operand) in steps {
@@ -142,7 +140,7 @@ fn deletion_in_a_minority_removes_a_number_at_the_bound() {
         let mut script = start_with_increments_beside(number, 1);
         isolate(&mut script, 0);
         script.redis(0, "DEL 0");
-        let decrement = script.world.sim.block_on(script.exchange_redis(1, "DECR 0"));
+        let decrement = script.try_redis(1, "DECR 0");
         script.heal();
         assert_eq!(script.redis(0, "GET 0"), left);
         assert!(decrement.starts_with(reply), "{decrement}");
@@ -151,8 +149,7 @@ fn deletion_in_a_minority_removes_a_number_at_the_bound() {
 
 #[test]
 fn extended_counter_retains_a_number_that_has_expired_in_a_minority() {
-    let mut script = Script::start_without_stale_nodes();
-    script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+    let mut script = Script::start_with_available_quorums();
     script.redis(0, "SET k 10 EX 40");
     isolate(&mut script, 0);
     assert_eq!(["INCR k", "PERSIST k"].map(|command| script.redis(1, command)), ["11", "1"]);
@@ -195,8 +192,7 @@ fn check_partition(bug: Bug, cases: &[[&str; 4]]) {
 
 fn isolate(script: &mut Script, host: usize) {
     script.world.run_for(Duration::from_secs(1));
-    script.cut_off(host);
-    script.world.run_for(START_TIME * 3);
+    script.isolate(host);
 }
 
 #[test]
@@ -248,8 +244,7 @@ fn increments_that_have_missed_an_earlier_set_count() {
 fn assignment_removes_the_increments_that_a_read_of_the_keyspace_would_miss() {
     crate::order::check_trap("N=3", Bug::RedisIsPlain, |script| {
         script.alter_default_keyspace(&[("r", "1"), ("w", "2")]);
-        script.world.peer_network.cut(1, 0);
-        script.world.peer_network.cut(0, 1);
+        cut_link(&script.world, 1, 0);
         script.world.run_for(START_TIME * 3);
         script.redis(1, "HINCRBY k f 5");
         script.redis(0, "HSET k f 100");

@@ -28,13 +28,7 @@ fn increment(region: &World, host: usize) {
 }
 
 fn start_regions(bug: Option<Bug>) -> (World, Relays) {
-    let options = Options {
-        bug,
-        nodes: Some(2),
-        faults: Some(Vec::new()),
-        repair_interval: Some(3),
-        ..Options::default()
-    };
+    let options = Options { bug, ..Options::new(2, &[]).short_cycles() };
     let draw_regions = |seed| {
         let world = World::new(seed, &options);
         let partner = world.draw_partner(&options);

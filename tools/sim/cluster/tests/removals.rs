@@ -9,7 +9,6 @@ use coronet_net::{
     ErrorCode, FrameSource, FrameWriter, Limits, Mutation, Op, ParseOutcome, Quorum, ReplyFlags,
     RequestFrame, RequestHeader, Status,
 };
-use coronet_sim_cluster::cluster::requests::connect;
 use coronet_sim_cluster::cluster::world::PARTITIONS;
 use coronet_sim_cluster::peer_network::NetworkConditions;
 
@@ -25,7 +24,7 @@ fn increment_field(script: &Script, times: usize, w: Quorum) {
     let request = Request::Mutate(PutBody { key: KEY, context: &[], value: &value });
     let header = RequestHeader { w, ..RequestHeader::new(Op::Mutate, 0) };
     for _ in 0..times {
-        assert_eq!(script.call(1, &request, &header).header.status, Status::Ok);
+        script.expect_ok(1, &request, &header);
     }
 }
 
@@ -84,8 +83,7 @@ fn run_overtaken_second_step(script: &Script, request: &Request<'_>) -> Status {
     let world = &script.world;
     let network = &world.peer_network;
     network.set_conditions(NetworkConditions { delay: 50, late: 0, ..world.normal_conditions });
-    let node = world.directory.borrow()[0].clone().unwrap();
-    let client = world.sim.block_on(connect(&world.sim.node_env("clients"), &node)).unwrap();
+    let client = script.block_on(script.connect(0));
     increment_field(script, 1, Quorum::ALL);
     // Host 0 lacks an increment at the first step, and then waits for the response of host 2.
     network.cut(1, 0);

@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{
-    GetReply, KeyspaceAction, KeyspaceRequest, ListBody, ListPage, PutBody, Request, Settings,
-};
+use coronet_net::codec::{ListBody, ListPage, PutBody, Request};
 use coronet_net::{Quorum, RequestHeader, Status};
 use coronet_probe::{Bug, Mark, Watch};
 use coronet_ring::leaves::{LeafSet, leaf_of};
@@ -15,6 +13,7 @@ use coronet_ring::{Expiry, KeyspaceId, ObjectRef, PartitionMap, key_hash};
 use coronet_sim_cluster::cluster::world::PARTITIONS;
 
 use crate::script::{START_TIME, Script, build_keys};
+use crate::support::build_put;
 
 const DAY: u64 = 86_400;
 const LISTED: &str = "cluster.repair_leaves_listed";
@@ -29,15 +28,10 @@ fn expire_in(script: &Script, seconds: u64) -> Option<Expiry> {
     Some(Expiry(script.world.hosts[1].env.wall_micros() / 1000 + seconds * 1000))
 }
 
-fn sum_counters(script: &Script, name: &str) -> u64 {
-    let running = (0..3).filter(|host| script.world.hosts[*host].is_running);
-    running.map(|host| script.read_counter(host, name)).sum()
-}
-
 /// Unlike a read, this repairs nothing.
 fn fetch_copy(script: &Script, host: usize, key: &[u8]) -> Option<Vec<u8>> {
-    let node = script.world.directory.borrow()[host].clone().unwrap();
-    script.world.sim.block_on(node.fetch_copy(PARTITIONS, KeyspaceId::DEFAULT, key)).unwrap()
+    let node = script.transport(host);
+    script.block_on(node.fetch_copy(PARTITIONS, KeyspaceId::DEFAULT, key)).unwrap()
 }
 
 fn has_equal_copies(script: &Script, keys: &[Vec<u8>]) -> bool {
@@ -79,7 +73,7 @@ fn missed_expiring_values_are_repaired_without_a_listing() {
         script.world.run_for(START_TIME);
         script.world.stop_process(0, false);
         script.heal();
-        is_repaired && has_equal_copies(&script, &keys) && sum_counters(&script, LISTED) == 0
+        is_repaired && has_equal_copies(&script, &keys) && script.sum_counter(LISTED) == 0
     });
 }
 
@@ -95,12 +89,12 @@ fn expiry_collection_and_a_change_of_cores_cause_no_difference() {
         }
     }
     script.settle();
-    assert!(sum_counters(&script, "node.keys_collected") >= 60);
+    assert!(script.sum_counter("node.keys_collected") >= 60);
     assert_eq!(script.world.build_report().marks.get(&Mark::LeavesDiffer), None);
     script.world.hosts[1].set_cores(3);
     script.while_stopped(&[1], |_| {});
     script.settle();
-    assert_eq!(sum_counters(&script, LISTED), 0);
+    assert_eq!(script.sum_counter(LISTED), 0);
 }
 
 #[test]
@@ -110,15 +104,15 @@ fn missed_value_that_has_expired_is_looked_up_once() {
         miss_writes(&mut script, |script| drop(script.put(0, b"key", expire_in(script, 1))));
         script.world.start_process(0);
         script.settle();
-        let bytes = sum_counters(&script, "cluster.repair_bytes");
+        let bytes = script.sum_counter("cluster.repair_bytes");
         script.settle();
-        bytes > 0 && bytes == sum_counters(&script, "cluster.repair_bytes")
+        bytes > 0 && bytes == script.sum_counter("cluster.repair_bytes")
     });
 }
 
 #[test]
 fn repair_after_overflowing_hints_lists_nothing() {
-    let mut script = Script::start_configured("N=3", 3600, None, |host| {
+    let mut script = Script::start_configured(None, |host| {
         host.settings_mut().max_hint_bytes = 0;
         host.settings_mut().repair_rate = 0;
     });
@@ -132,7 +126,7 @@ fn repair_after_overflowing_hints_lists_nothing() {
     script.settle();
     assert!(script.read_counter(0, "node.hint_overflows") > 0);
     assert!(has_equal_copies(&script, &keys));
-    assert_eq!(sum_counters(&script, LISTED), 0);
+    assert_eq!(script.sum_counter(LISTED), 0);
 }
 
 #[test]
@@ -152,14 +146,14 @@ fn old_copy_of_a_disk_loses_its_ghosts_and_gains_its_writes_without_a_listing() 
         assert_eq!(script.read_counter(2, "node.incomplete_partitions"), 0);
         has_equal_copies(&script, &keys[5..])
             && keys[..5].iter().all(|key| !script.has_value(key))
-            && sum_counters(&script, LISTED) == 0
+            && script.sum_counter(LISTED) == 0
     });
 }
 
 #[test]
 fn rebuild_beside_writes_lists_one_source_through_all_control_cores() {
     check_with_bugs(&[Bug::TallyIgnoresWrites, Bug::ResidueNotAligned], |bug| {
-        let mut script = Script::start_configured("N=3", 3600, bug, |host| {
+        let mut script = Script::start_configured(bug, |host| {
             host.settings_mut().transfer_rate = 128 << 10;
             host.set_control_cores(2);
         });
@@ -172,7 +166,7 @@ fn rebuild_beside_writes_lists_one_source_through_all_control_cores() {
         script.world.run_for(START_TIME);
         script.while_stopped(&[0, 1, 2], |_| {});
         let put = |script: &mut Script, key: &[u8], value: &[u8]| {
-            script.write(0, &Request::Put(PutBody { key, context: &[], value }), None);
+            script.write(0, &build_put(key, value), None);
             script.world.run_for(Duration::from_millis(100));
         };
         keys.iter().for_each(|key| put(&mut script, key, &[7; 8000]));
@@ -185,18 +179,16 @@ fn rebuild_beside_writes_lists_one_source_through_all_control_cores() {
         assert!(has_equal_copies(&script, &keys));
         assert!(script.read_counter(2, "cluster.repair_pages_delegated") > 0);
         let leaves: LeafSet = keys.iter().map(|key| leaf_of(key_hash(key))).collect();
-        sum_counters(&script, LISTED) == u64::from(leaves.len())
-            && sum_counters(&script, "cluster.repair_bytes") < 1_200_000
-            && sum_counters(&script, "node.sums_corrected") == 0
+        script.sum_counter(LISTED) == u64::from(leaves.len())
+            && script.sum_counter("cluster.repair_bytes") < 1_200_000
+            && script.sum_counter("node.sums_corrected") == 0
     });
 }
 
 #[test]
 fn rebuild_fetches_a_deletion_that_only_one_source_has() {
     for informed in [0, 1] {
-        let mut script = Script::start_configured("N=3", 3600, None, |host| {
-            host.settings_mut().repair_rate = 0;
-        });
+        let mut script = Script::start_without_repair(None);
         script.world.stop_process(1 - informed, false);
         script.delete(2, b"key", &script.put(2, b"key", None));
         script.world.run_for(START_TIME);
@@ -209,20 +201,12 @@ fn rebuild_fetches_a_deletion_that_only_one_source_has() {
     }
 }
 
-fn set_default_ttl(script: &mut Script, ttl: &str) {
-    let mut buffer = Vec::new();
-    let settings = Settings::encode([("ttl", ttl)], &mut buffer);
-    let request = KeyspaceRequest { action: KeyspaceAction::Alter, name: "default", settings };
-    script.operate(0, &Request::Keyspace(request));
-    script.world.run_for(START_TIME);
-}
-
 /// It exceeds what an upgraded node reads of the key's partition at first.
 fn put_large_value_before(script: &Script, later: &[u8]) {
     let locate = |key: &[u8]| PartitionMap::new(PARTITIONS, 1).unwrap().partition_of(key);
     let mut keys = (0..u32::MAX).map(|n| format!("before/{n}").into_bytes());
     let key = &keys.find(|key| locate(key) == locate(later)).unwrap();
-    script.write(0, &Request::Put(PutBody { key, context: &[], value: &[0; 40 << 10] }), None);
+    script.write(0, &build_put(key, &[0; 40 << 10]), None);
 }
 
 #[test]
@@ -253,11 +237,11 @@ fn expiring_value_that_an_earlier_release_has_missed_is_repaired_after_the_upgra
     for (had_ttl, is_large) in [(false, false), (true, false), (true, true)] {
         check_with_bugs(&[Bug::SumsNotScrambled], |bug| {
             let old = Some(Bug::SumsIgnoreExpiring);
-            let mut script = Script::start_configured("N=3", 3600, old, |_| {});
+            let mut script = Script::start_with_bug("N=3", 3600, old);
             if is_large {
                 put_large_value_before(&script, b"key");
             }
-            set_default_ttl(&mut script, if had_ttl { "1d" } else { "" });
+            script.alter_default_keyspace(&[("ttl", if had_ttl { "1d" } else { "" })]);
             script.cut_off(0);
             script.put(0, b"key", expire_in(&script, DAY).filter(|_| !had_ttl));
             // The power fails before the coordinator stores hints.
@@ -265,11 +249,11 @@ fn expiring_value_that_an_earlier_release_has_missed_is_repaired_after_the_upgra
             let _watch = Watch::start(bug);
             assert_eq!(fetch_copy(&script, 1, b"key"), None);
             script.heal();
-            set_default_ttl(&mut script, "");
+            script.alter_default_keyspace(&[("ttl", "")]);
             script.settle();
-            let listed = sum_counters(&script, LISTED);
+            let listed = script.sum_counter(LISTED);
             script.settle();
-            assert_eq!(sum_counters(&script, LISTED), listed);
+            assert_eq!(script.sum_counter(LISTED), listed);
             has_equal_copies(&script, &[b"key".to_vec()])
                 && script.read(1, b"key", Quorum(1)) == Status::Ok
         });
@@ -295,8 +279,7 @@ fn overwrite_cold_keys(mut script: Script, marks: &[Mark]) {
     let keys = build_keys("cold", 300);
     for round in 0..4 {
         for key in (0..300).map(|at| &keys[at * 37 % 300]) {
-            let put = Request::Put(PutBody { key, context: &[], value: &[round; 1500] });
-            script.write(usize::from(round % 3), &put, None);
+            script.write(usize::from(round % 3), &build_put(key, &[round; 1500]), None);
         }
     }
     assert!(marks.iter().all(|mark| watch.marks()[mark] > 300), "{:?}", watch.marks());
@@ -304,7 +287,7 @@ fn overwrite_cold_keys(mut script: Script, marks: &[Mark]) {
     script.while_stopped(&[2], |_| ());
     script.settle();
     assert!(has_equal_copies(&script, &keys));
-    assert_eq!(sum_counters(&script, LISTED), 0);
+    assert_eq!(script.sum_counter(LISTED), 0);
 }
 
 /// Host 2 misses the second version of every other key.
@@ -314,19 +297,14 @@ fn quorum_reads_of_cold_keys_read_one_disk_and_find_newer_copies_also_after_a_re
     let keys = build_keys("cold", 300);
     let write = |script: &Script, version: u8, step: usize| {
         for key in keys.iter().step_by(step) {
-            let put = Request::Put(PutBody { key, context: &[], value: &[version; 1500] });
-            script.write(0, &put, None);
+            script.write(0, &build_put(key, &[version; 1500]), None);
         }
     };
     // Returns the reads that a replica has answered from its summaries.
     let read = |script: &Script, newest: &dyn Fn(usize) -> u8| {
         let watch = Watch::start(None);
         for at in (0..300).map(|at| at * 37 % 300) {
-            let get = Request::Get { key: &keys[at] };
-            let header = RequestHeader { r: Quorum::MAJORITY, ..RequestHeader::new(get.op(), 0) };
-            let reply = script.call(2, &get, &header);
-            let values = GetReply::decode(&reply.body).unwrap();
-            let values: Vec<_> = values.iter().map(|it| it.value.to_vec()).collect();
+            let (_, values) = script.read_values(2, &keys[at], Quorum::MAJORITY);
             assert_eq!(values, [vec![newest(at); 1500]], "key {at}");
         }
         watch.marks().get(&Mark::ColdCopyMatches).copied().unwrap_or(0)
@@ -354,10 +332,8 @@ fn quorum_reads_of_cold_keys_read_one_disk_and_find_newer_copies_also_after_a_re
 /// The values of a copy, by their first byte and length.
 fn list_values(script: &Script, host: usize, key: &[u8]) -> Vec<(Option<u8>, usize)> {
     let copy = fetch_copy(script, host, key).unwrap_or_else(|| panic!("host {host} has no copy"));
-    let values = ObjectRef::decode(&copy)
-        .unwrap()
-        .values()
-        .map(|it| (it.value.first().copied(), it.value.len()));
+    let object = ObjectRef::decode(&copy).unwrap();
+    let values = object.values().map(|it| (it.value.first().copied(), it.value.len()));
     values.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
@@ -376,7 +352,7 @@ fn rounds_and_listings_read_no_blob_and_keep_concurrent_values() {
     script.world.run_for(START_TIME);
     script.while_stopped(&[0, 1, 2], |_| ());
     script.settle();
-    let before = sum_counters(&script, "engine.block_read_bytes");
+    let before = script.sum_counter("engine.block_read_bytes");
     let list = Request::List(ListBody { page_limit: 100, credit: 1, prefix: b"", cursor: b"" });
     let page = script.call(0, &list, &RequestHeader::new(list.op(), 0)).body;
     let sizes = Vec::from_iter(ListPage::decode(&page).unwrap().entries().map(|it| it.bytes));
@@ -385,7 +361,7 @@ fn rounds_and_listings_read_no_blob_and_keep_concurrent_values() {
         put(&script, n, &seen[n], &[2; 10]);
         script.delete(n % 3, &keys[15 + n], &[]);
     }
-    let read = sum_counters(&script, "engine.block_read_bytes") - before;
+    let read = script.sum_counter("engine.block_read_bytes") - before;
     assert!(read < 10 * LARGE as u64, "{read}");
     assert!((15..30).all(|n| !script.has_value(&keys[n])));
     (30..33).for_each(|n| drop(put(&script, n, &stale[n], &[2; 10])));

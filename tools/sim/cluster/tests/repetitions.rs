@@ -2,26 +2,25 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::{DeleteBody, GetReply, PutBody, PutReply, Request};
+use coronet_net::codec::{DeleteBody, PutBody, PutReply, Request};
 use coronet_net::{ErrorCode, Mutation, Quorum, RequestFlags, RequestHeader, Status};
 
-use crate::script::{START_TIME, Script};
+use crate::script::Script;
+use crate::support::build_put;
 
 const DELETE: Request<'_> = Request::Delete(DeleteBody { key: b"k", context: &[] });
 
 /// The last command runs after the copies have met.
 fn check_repetition(request: &Request<'_>, [earlier, later, last]: [&str; 3]) {
     for is_missed in [true, false] {
-        let mut script = Script::start_without_stale_nodes();
-        script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+        let mut script = Script::start_with_available_quorums();
         let send = |script: &Script, w| {
             let flags = RequestFlags::GIVEN_TOKEN;
             let header = RequestHeader { w, flags, ..RequestHeader::new(request.op(), 0) };
             script.call_with_token(0, request, &header, Some(&[7; 16])).header.status
         };
         if is_missed {
-            script.cut_off(0);
-            script.world.run_for(START_TIME * 3);
+            script.isolate(0);
         }
         script.redis(1, earlier);
         script.world.run_for(Duration::from_secs(1));
@@ -60,7 +59,8 @@ fn check_repetition_after_step(ttl: Option<&str>, command: &str) {
         script.alter_default_keyspace(&[("ttl", ttl)]);
     }
     let put = |script: &Script, number: u8| {
-        let request = Request::Put(PutBody { key: b"k", context: &[], value: &[b'a' + number] });
+        let value = &[b'a' + number];
+        let request = build_put(b"k", value);
         let flags = RequestFlags::GIVEN_TOKEN;
         let header = RequestHeader { flags, ..RequestHeader::new(request.op(), 0) };
         let reply = script.call_with_token(0, &request, &header, Some(&[number; 16]));
@@ -95,12 +95,10 @@ fn step_of_all_clocks_lets_no_token_be_collected() {
 #[test]
 fn context_of_a_retry_covers_the_first_attempt_on_a_replica_that_has_missed_the_retry() {
     for value in [Some(&b"new"[..]), None] {
-        let mut script =
-            Script::start_configured("N=3", 3600, None, |host| host.settings_mut().repair_rate = 0);
-        script.cut_off(0);
-        script.world.run_for(START_TIME * 3);
+        let mut script = Script::start_without_repair(None);
+        script.isolate(0);
         let key = b"k";
-        let put = Request::Put(PutBody { key, context: &[], value: b"old" });
+        let put = build_put(key, b"old");
         let [_, retry] =
             [(0, 1, RequestFlags::NONE), (1, 2, RequestFlags::RETRY)].map(|(host, w, flags)| {
                 let header =
@@ -115,23 +113,16 @@ fn context_of_a_retry_covers_the_first_attempt_on_a_replica_that_has_missed_the_
             Some(value) => Request::Put(PutBody { key, context, value }),
             None => Request::Delete(DeleteBody { key, context }),
         };
-        let written = script.call(0, &write, &RequestHeader::new(write.op(), 0));
-        assert_eq!(written.header.status, Status::Ok);
-        let get = Request::Get { key };
-        let header = RequestHeader { r: Quorum(1), ..RequestHeader::new(get.op(), 0) };
-        let found = script.call(0, &get, &header).body;
-        let values = Vec::from_iter(GetReply::decode(&found).unwrap().iter().map(|it| it.value));
-        assert_eq!(values, value.as_slice());
+        script.operate(0, &write);
+        assert_eq!(script.read_values(0, key, Quorum(1)).1, value.as_slice());
     }
 }
 
 /// Hosts 0 and 1 each apply a write. One is cut off and runs `command`; the other lets the value expire.
 fn read_after_expiry_of_twin(apart: usize, command: &str) -> String {
-    let mut script = Script::start_without_stale_nodes();
-    script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
-    script.cut_off(apart);
-    script.world.run_for(START_TIME * 3);
-    let put = Request::Put(PutBody { key: b"k", context: &[], value: b"v" });
+    let mut script = Script::start_with_available_quorums();
+    script.isolate(apart);
+    let put = build_put(b"k", b"v");
     for (host, flags) in [(apart, RequestFlags::NONE), (1 - apart, RequestFlags::RETRY)] {
         let header = RequestHeader { flags, ..RequestHeader::new(put.op(), 0) };
         let reply = script.call_with_token(host, &put, &header, Some(&[7; 16]));

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{AdminRequest, GetReply, PutBody, Request};
+use coronet_net::codec::{AdminRequest, PutBody, Request};
 use coronet_net::{ErrorCode, Op, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::Expiry;
 use coronet_sim::DiskImage;
 
-use crate::script::{START_TIME, Script, build_keys, bury_value};
+use crate::script::{START_TIME, Script, build_keys, bury_value, cut_link};
+use crate::support::{assert_holds_only_without, build_put};
 
 const HOUR_MICROS: i64 = 3_600_000_000;
 
@@ -17,10 +18,7 @@ const HOUR_MICROS: i64 = 3_600_000_000;
 fn restored_node_with_a_slow_clock_retains_the_writes_of_its_later_actors() {
     let mut script = Script::start();
     let table = script.fill_table("filler");
-    let context = script.put(0, b"deleted", None);
-    let copy = script.copy_disk(0);
-    script.delete(0, b"deleted", &context);
-    script.settle();
+    let copy = script.copy_ghost(b"deleted");
     script.cut_off(0);
     script.world.hosts[0].env.set_wall_offset(-HOUR_MICROS);
     script.restore_disk(0, &copy);
@@ -58,8 +56,7 @@ fn deleted_values_stay_away_if_two_replicas_are_restored_and_the_third_has_other
     // Hosts 1 and 2 find host 0 incomplete, and then have only each other as a source.
     for host in [2, 1, 0] {
         script.world.peer_network.heal(script.world.normal_conditions);
-        script.cut_off(host);
-        script.world.run_for(START_TIME * 3);
+        script.isolate(host);
     }
     script.heal();
     assert_eq!([lasting, on_both, on_one].map(|key| script.has_value(key)), [true, false, false]);
@@ -117,16 +114,13 @@ fn restore_after_a_step_back_drops_the_ghost_and_retains_the_writes_of_each_late
 fn future_ghost_beside_a_later_write_is_dropped_alone() {
     let mut script = Script::start_without_stale_nodes();
     let key = b"key";
-    let header = RequestHeader { r: Quorum::ALL, ..RequestHeader::new(Op::Get, 0) };
-    let absent = script.call(0, &Request::Get { key }, &header);
+    let (absent, _) = script.read_all(key);
     let copies = copy_future_ghost(&mut script, key);
     script.cut_off(0);
     script.restore_disk(0, &copies[0]);
-    let context = GetReply::decode(&absent.body).unwrap().context();
-    script.write(0, &Request::Put(PutBody { key, context, value: b"new" }), None);
+    script.write(0, &Request::Put(PutBody { key, context: &absent, value: b"new" }), None);
     script.heal();
-    let reply = script.call(0, &Request::Get { key }, &header);
-    assert!(GetReply::decode(&reply.body).unwrap().iter().map(|it| it.value).eq([b"new"]));
+    assert_eq!(script.read_all(key).1, [b"new"]);
 }
 
 #[test]
@@ -157,8 +151,7 @@ fn future_ghost_does_not_pass_from_an_incomplete_source() {
     script.put(1, &keys[1], None);
     script.world.run_for(START_TIME);
     script.world.peer_network.heal(script.world.normal_conditions);
-    script.world.peer_network.cut(1, 2);
-    script.world.peer_network.cut(2, 1);
+    cut_link(&script.world, 1, 2);
     script.settle();
     assert_eq!(script.read(0, &keys[1], Quorum(2)), Status::Ok);
     script.heal();
@@ -186,10 +179,7 @@ fn write_during_a_rebuild_outlasts_a_restart() {
 fn restored_node_with_a_slow_clock_retains_the_writes_of_its_earlier_processes() {
     for mut script in [Script::start_without_stale_nodes(), Script::start()] {
         let keys = build_keys("key", 3);
-        let context = script.put(0, &keys[0], None);
-        let copy = script.copy_disk(0);
-        script.delete(0, &keys[0], &context);
-        script.settle();
+        let copy = script.copy_ghost(&keys[0]);
         script.cut_off(0);
         script.world.hosts[0].env.set_wall_offset(-HOUR_MICROS);
         script.restore_disk(0, &copy);
@@ -210,8 +200,7 @@ fn node_that_becomes_stale_during_its_rebuild_retains_the_writes_of_an_earlier_p
     script.settle();
     script.while_stopped(&[0], |world| {
         world.hosts[0].env.disk().restore(&copy);
-        world.peer_network.cut(0, 2);
-        world.peer_network.cut(2, 0);
+        cut_link(world, 0, 2);
     });
     assert!(script.read_counter(0, "node.incomplete_partitions") > 0);
     script.cut_off(0);
@@ -257,10 +246,7 @@ fn future_ghost_stays_deleted_if_each_replica_in_turn_is_restored() {
 fn ghost_stays_deleted_after_more_actors_than_a_partition_records() {
     let mut script = Script::start_without_stale_nodes();
     let keys = build_keys("key", 70);
-    let context = script.put(0, &keys[0], None);
-    let copy = script.copy_disk(0);
-    script.delete(0, &keys[0], &context);
-    script.settle();
+    let copy = script.copy_ghost(&keys[0]);
     for key in &keys[1..] {
         script.while_stopped(&[0], |_| {});
         script.delete(0, key, &script.put(0, key, None));
@@ -270,14 +256,6 @@ fn ghost_stays_deleted_after_more_actors_than_a_partition_records() {
     script.restore_disk(0, &copy);
     script.settle();
     assert!(!script.has_value(&keys[0]));
-}
-
-/// Returns the context and the values.
-fn read_all(script: &Script, key: &[u8]) -> (Vec<u8>, Vec<Vec<u8>>) {
-    let header = RequestHeader { r: Quorum::ALL, ..RequestHeader::new(Op::Get, 0) };
-    let reply = script.call(0, &Request::Get { key }, &header);
-    let found = GetReply::decode(&reply.body).unwrap();
-    (found.context().to_vec(), found.iter().map(|it| it.value.to_vec()).collect())
 }
 
 #[test]
@@ -291,7 +269,7 @@ fn restored_fallback_delivers_a_concurrent_write_without_its_ghost() {
             !table.preference_list(table.locate_key(key), replicas).contains(&fallback)
         };
         let key = &(0..=u8::MAX).map(|key| [key]).find(is_elsewhere).unwrap();
-        let (absent, _) = read_all(&script, key);
+        let (absent, _) = script.read_all(key);
         script.cut_off(0);
         script.world.run_for(START_TIME);
         let context = script.put(0, key, None);
@@ -303,7 +281,7 @@ fn restored_fallback_delivers_a_concurrent_write_without_its_ghost() {
         script.restore_disk(0, &copy);
         script.write(0, &Request::Put(PutBody { key, context: &absent, value: b"new" }), None);
         script.heal();
-        assert_eq!(read_all(&script, key).1, [b"new"], "{setting}");
+        assert_eq!(script.read_all(key).1, [b"new"], "{setting}");
     }
 }
 
@@ -324,7 +302,7 @@ fn rebuild_without_fallback_copies_waits_for_no_unrelated_node() {
 fn incomplete_issuer_refuses_a_write_that_would_retain_a_suspect() {
     let mut script = Script::start_without_stale_nodes();
     let key = b"key";
-    let (absent, _) = read_all(&script, key);
+    let (absent, _) = script.read_all(key);
     script.put(0, key, None);
     let copy = script.copy_disk(0);
     script.settle();
@@ -339,7 +317,7 @@ fn incomplete_issuer_refuses_a_write_that_would_retain_a_suspect() {
     script.delete(0, key, &[]);
     script.write(0, &concurrent, None);
     script.heal();
-    assert_eq!(read_all(&script, key).1, [b"concurrent"]);
+    assert_eq!(script.read_all(key).1, [b"concurrent"]);
 }
 
 #[test]
@@ -430,25 +408,22 @@ fn node_on_an_unnoticed_copy_fetches_the_tombstones_of_its_last_cycle_again() {
 
 #[test]
 fn copy_and_original_that_run_in_turns_hide_no_write_of_each_other() {
-    let ends_well = |bug| {
+    assert_holds_only_without(Bug::MissedRunIgnored, |bug| {
         // No cycle ends, so none reveals the copy.
-        let mut script = Script::start_configured("N=3", 3600, bug, |host| {
+        let mut script = Script::start_configured(bug, |host| {
             host.settings_mut().repair_interval = Duration::from_secs(3600);
         });
         let mut spare = script.copy_disk(0);
         (0..3).all(|turn| {
             script.cut_off(2);
             script.world.run_for(START_TIME);
-            let request = Request::Put(PutBody { key: &[turn], context: &[], value: b"v" });
             let header = RequestHeader { w: Quorum(2), ..RequestHeader::new(Op::Put, 0) };
-            assert_eq!(script.call(0, &request, &header).header.status, Status::Ok);
+            script.expect_ok(0, &build_put(&[turn], b"v"), &header);
             script.while_stopped(&[0, 2], |world| {
                 let disk = world.hosts[0].env.disk();
                 disk.restore(&std::mem::replace(&mut spare, disk.image()));
                 world.peer_network.heal(world.normal_conditions);
-                for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1)] {
-                    world.peer_network.cut(from, to);
-                }
+                [0, 2].into_iter().for_each(|other| cut_link(world, 1, other));
             });
             script.world.run_for(START_TIME);
             let is_hidden = script.read(2, &[turn], Quorum(2)) == Status::NotFound;
@@ -456,16 +431,14 @@ fn copy_and_original_that_run_in_turns_hide_no_write_of_each_other() {
             script.world.run_for(START_TIME * 2);
             !is_hidden && script.has_value(&[turn])
         })
-    };
-    assert!(ends_well(None));
-    assert!(!cfg!(debug_assertions) || !ends_well(Some(Bug::MissedRunIgnored)));
+    });
 }
 
 #[test]
 #[cfg(debug_assertions)]
 fn directory_that_has_missed_only_a_run_retains_its_only_copies() {
     // Like an expiring value of an earlier release, this one is in no sum, so it stays the only copy.
-    let mut script = Script::start_configured("N=3", 3600, None, |host| {
+    let mut script = Script::start_configured(None, |host| {
         host.settings_mut().repair_interval = Duration::from_secs(30);
     });
     let _watch = coronet_probe::Watch::start(Some(Bug::SumsIgnoreExpiring));

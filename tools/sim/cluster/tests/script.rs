@@ -1,23 +1,28 @@
 //! Three simulated nodes that a test takes through a history, step by step.
 
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{
-    ClusterRequest, DeleteBody, KeyspaceAction, KeyspaceRequest, PutBody, PutReply, Request,
+    ClusterRequest, DeleteBody, GetReply, KeyspaceAction, KeyspaceRequest, PutReply, Request,
     Settings, StatsReply,
 };
-use coronet_net::{Quorum, RequestHeader, Status};
+use coronet_net::{Op, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::gossip::snapshot;
+use coronet_ring::topology::Command;
 use coronet_ring::{Expiry, NodeId, PartitionId, PartitionMap, Token, Topology};
-use coronet_sim::{DiskImage, Rng};
-use coronet_sim_cluster::Reply;
+use coronet_sim::{DiskImage, Rng, SimEnv};
 use coronet_sim_cluster::cluster::Options;
 use coronet_sim_cluster::cluster::requests::{call_redis, connect};
 use coronet_sim_cluster::cluster::world::{Host, PARTITIONS, World};
+use coronet_sim_cluster::peer_network::NetworkConditions;
+use coronet_sim_cluster::{Client, NodeTransport, Reply};
 use futures_util::future::{join, join_all};
+
+use crate::support::{assert_holds_only_without, build_put};
 
 /// Long enough to mark a node as stale, to collect a tombstone, or to rebuild a node.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
@@ -34,10 +39,13 @@ pub fn build_keys(prefix: &str, count: usize) -> Keys {
 
 /// The history must end well, but not with the bug.
 pub fn check_trap(bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
-    assert!(ends_well(&mut Script::start_world("N=3", 3600)));
-    if cfg!(debug_assertions) {
-        assert!(!ends_well(&mut Script::start_with_bug("N=3", 3600, Some(bug))), "{bug}");
-    }
+    assert_holds_only_without(bug, |bug| ends_well(&mut Script::start_with_bug("N=3", 3600, bug)));
+}
+
+/// Cuts both directions.
+pub fn cut_link(world: &World, one: usize, other: usize) {
+    world.peer_network.cut(one, other);
+    world.peer_network.cut(other, one);
 }
 
 /// Three nodes. Clients write with W = 1.
@@ -66,17 +74,22 @@ impl Script {
     }
 
     pub fn start_with_bug(setting: &str, stale_after: u64, bug: Option<Bug>) -> Script {
-        Script::start_configured(setting, stale_after, bug, |_| {})
+        Script::start_prepared(setting, stale_after, bug, |_| {})
     }
 
-    pub fn start_configured(
-        setting: &str,
-        stale_after: u64,
-        bug: Option<Bug>,
-        configure: impl Fn(&mut Host),
-    ) -> Script {
-        let prepare = |world: &mut World| world.hosts.iter_mut().for_each(configure);
-        Script::start_prepared(setting, stale_after, bug, prepare)
+    pub fn start_configured(bug: Option<Bug>, configure: impl Fn(&mut Host)) -> Script {
+        Script::start_prepared("N=3", 3600, bug, |world| world.hosts.iter_mut().for_each(configure))
+    }
+
+    pub fn start_without_repair(bug: Option<Bug>) -> Script {
+        Script::start_configured(bug, |host| host.settings_mut().repair_rate = 0)
+    }
+
+    /// The default keyspace serves each side of a partition.
+    pub fn start_with_available_quorums() -> Script {
+        let mut script = Script::start_without_stale_nodes();
+        script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+        script
     }
 
     pub fn start_prepared(
@@ -85,14 +98,8 @@ impl Script {
         bug: Option<Bug>,
         prepare: impl FnOnce(&mut World),
     ) -> Script {
-        let options = Options {
-            bug,
-            nodes: Some(3),
-            faults: Some(Vec::new()),
-            repair_interval: Some(3),
-            stale_after: Some(stale_after),
-            ..Options::default()
-        };
+        let options =
+            Options { bug, stale_after: Some(stale_after), ..Options::new(3, &[]).short_cycles() };
         let mut worlds = (0..400).step_by(4).map(|seed| World::new(seed, &options));
         let mut world =
             worlds.find(|world| world.build_report().setting.contains(setting)).unwrap();
@@ -111,8 +118,32 @@ impl Script {
         self.world.run_for(SETTLE_TIME);
     }
 
+    pub fn block_on<F: Future>(&self, future: F) -> F::Output {
+        self.world.sim.block_on(future)
+    }
+
+    pub fn client_env(&self) -> SimEnv {
+        self.world.sim.node_env("clients")
+    }
+
+    pub fn transport(&self, host: usize) -> Rc<NodeTransport> {
+        self.world.directory.borrow()[host].clone().unwrap()
+    }
+
+    pub async fn connect(&self, host: usize) -> Rc<Client> {
+        connect(&self.client_env(), &self.transport(host)).await.unwrap()
+    }
+
     pub fn call(&self, host: usize, request: &Request<'_>, header: &RequestHeader) -> Reply {
         self.call_with_token(host, request, header, None)
+    }
+
+    /// Returns the body of the reply, which must be a success.
+    #[track_caller]
+    pub fn expect_ok(&self, host: usize, request: &Request<'_>, header: &RequestHeader) -> Vec<u8> {
+        let reply = self.call(host, request, header);
+        assert_eq!(reply.header.status, Status::Ok, "{}", String::from_utf8_lossy(&reply.body));
+        reply.body
     }
 
     pub fn call_with_token(
@@ -122,7 +153,7 @@ impl Script {
         header: &RequestHeader,
         token: Option<&Token>,
     ) -> Reply {
-        self.world.sim.block_on(self.send(host, request, header, token))
+        self.block_on(self.send(host, request, header, token))
     }
 
     pub async fn send(
@@ -132,18 +163,14 @@ impl Script {
         header: &RequestHeader,
         token: Option<&Token>,
     ) -> Reply {
-        let env = self.world.sim.node_env("clients");
-        let node = self.world.directory.borrow()[host].clone().unwrap();
-        let client = connect(&env, &node).await.unwrap();
+        let client = self.connect(host).await;
         let reply = client.call(request, header, token).await.unwrap();
         client.disconnect();
         reply
     }
 
     pub async fn exchange_redis(&self, host: usize, command: &str) -> String {
-        let env = self.world.sim.node_env("clients");
-        let node = self.world.directory.borrow()[host].clone().unwrap();
-        call_redis(&env, node, command).await.unwrap()
+        call_redis(&self.client_env(), self.transport(host), command).await.unwrap()
     }
 
     /// Returns the value in the reply, which must be no error.
@@ -154,7 +181,12 @@ impl Script {
     }
 
     pub fn redis(&self, host: usize, command: &str) -> String {
-        self.world.sim.block_on(self.send_redis(host, command))
+        self.block_on(self.send_redis(host, command))
+    }
+
+    /// Returns the whole reply, which may be an error.
+    pub fn try_redis(&self, host: usize, command: &str) -> String {
+        self.block_on(self.exchange_redis(host, command))
     }
 
     pub async fn send_keyspace(
@@ -170,21 +202,29 @@ impl Script {
         self.send(host, &request, &RequestHeader::new(request.op(), 0), None).await
     }
 
-    pub fn alter_default_keyspace(&mut self, settings: &[(&str, &str)]) {
+    pub fn try_alter_default_keyspace(&self, settings: &[(&str, &str)]) -> Status {
         let alter = self.send_keyspace(0, KeyspaceAction::Alter, "default", settings);
-        assert_eq!(self.world.sim.block_on(alter).header.status, Status::Ok);
+        self.block_on(alter).header.status
+    }
+
+    pub fn alter_default_keyspace(&mut self, settings: &[(&str, &str)]) {
+        assert_eq!(self.try_alter_default_keyspace(settings), Status::Ok);
         self.world.run_for(START_TIME);
     }
 
     /// Returns the body of the reply.
     pub fn operate(&self, host: usize, request: &Request<'_>) -> Vec<u8> {
-        let reply = self.call(host, request, &RequestHeader::new(request.op(), 0));
-        assert_eq!(reply.header.status, Status::Ok, "{}", String::from_utf8_lossy(&reply.body));
-        reply.body.clone()
+        self.expect_ok(host, request, &RequestHeader::new(request.op(), 0))
+    }
+
+    pub fn change_topology(&self, host: usize, command: &Command) {
+        let mut change = Vec::new();
+        command.encode(&mut change);
+        self.operate(host, &Request::Cluster(ClusterRequest::Change(&change)));
     }
 
     pub fn find_node(&self, host: usize) -> NodeId {
-        self.world.directory.borrow()[host].as_ref().unwrap().node_id().unwrap()
+        self.transport(host).node_id().unwrap()
     }
 
     pub fn fetch_topology(&self, host: usize) -> Topology {
@@ -195,27 +235,49 @@ impl Script {
     /// Returns the context.
     pub fn write(&self, host: usize, request: &Request<'_>, expiry: Option<Expiry>) -> Vec<u8> {
         let header = RequestHeader { w: Quorum(1), expiry, ..RequestHeader::new(request.op(), 0) };
-        let reply = self.call(host, request, &header);
-        assert_eq!(reply.header.status, Status::Ok, "{}", String::from_utf8_lossy(&reply.body));
-        PutReply::decode(&reply.body).unwrap().context.to_vec()
+        PutReply::decode(&self.expect_ok(host, request, &header)).unwrap().context.to_vec()
     }
 
     pub fn put(&self, host: usize, key: &[u8], expiry: Option<Expiry>) -> Vec<u8> {
-        self.write(host, &Request::Put(PutBody { key, context: &[], value: b"v" }), expiry)
+        self.write(host, &build_put(key, b"v"), expiry)
     }
 
     pub fn delete(&self, host: usize, key: &[u8], context: &[u8]) {
         self.write(host, &Request::Delete(DeleteBody { key, context }), None);
     }
 
+    pub fn get(&self, host: usize, key: &[u8], r: Quorum) -> Reply {
+        let header = RequestHeader { r, ..RequestHeader::new(Op::Get, 0) };
+        self.call(host, &Request::Get { key }, &header)
+    }
+
     pub fn read(&self, host: usize, key: &[u8], r: Quorum) -> Status {
-        let request = Request::Get { key };
-        let header = RequestHeader { r, ..RequestHeader::new(request.op(), 0) };
-        self.call(host, &request, &header).header.status
+        self.get(host, key, r).header.status
+    }
+
+    /// Returns the context and the values.
+    pub fn read_values(&self, host: usize, key: &[u8], r: Quorum) -> (Vec<u8>, Vec<Vec<u8>>) {
+        let reply = self.get(host, key, r);
+        let found = GetReply::decode(&reply.body).unwrap();
+        (found.context().to_vec(), found.iter().map(|it| it.value.to_vec()).collect())
+    }
+
+    pub fn read_all(&self, key: &[u8]) -> (Vec<u8>, Vec<Vec<u8>>) {
+        self.read_values(0, key, Quorum::ALL)
+    }
+
+    pub fn count_values(&self, key: &[u8]) -> usize {
+        self.read_all(key).1.len()
     }
 
     pub fn read_counter(&self, host: usize, name: &str) -> u64 {
         StatsReply::decode(&self.operate(host, &Request::Stats)).unwrap().get(name).unwrap()
+    }
+
+    /// The sum of all running hosts.
+    pub fn sum_counter(&self, name: &str) -> u64 {
+        let running = (0..3).filter(|host| self.world.hosts[*host].is_running);
+        running.map(|host| self.read_counter(host, name)).sum()
     }
 
     pub fn has_value(&self, key: &[u8]) -> bool {
@@ -225,21 +287,28 @@ impl Script {
     }
 
     pub fn cut_off(&self, host: usize) {
-        for other in (0..3).filter(|other| *other != host) {
-            self.world.peer_network.cut(host, other);
-            self.world.peer_network.cut(other, host);
-        }
+        (0..3).filter(|other| *other != host).for_each(|other| cut_link(&self.world, host, other));
+    }
+
+    /// Cuts the host off until all have noticed.
+    pub fn isolate(&mut self, host: usize) {
+        self.cut_off(host);
+        self.world.run_for(START_TIME * 3);
+    }
+
+    /// Heals all links, and gives them one delay without outliers.
+    pub fn set_delay(&self, micros: u64) {
+        let normal = self.world.normal_conditions;
+        self.world.peer_network.heal(NetworkConditions { delay: micros, late: 0, ..normal });
     }
 
     /// Cuts host 0 off while each of the requests `0..count` is at another stage. Request `count`
     /// runs first, to show how long one takes.
     pub fn interrupt_requests<T>(&self, count: u32, send: impl AsyncFn(u32) -> T) -> Vec<T> {
-        let mut even = self.world.normal_conditions;
-        (even.delay, even.late) = (1000, 0);
-        self.world.peer_network.heal(even);
+        self.set_delay(1000);
         // Responses that are under way still arrive, and let host 0 take its next step alone.
         (1..3).for_each(|from| self.world.peer_network.slow_down(from, 0, 20));
-        let env = &self.world.sim.node_env("clients");
+        let env = &self.client_env();
         let start = env.now();
         self.world.sim.block_on(send(count));
         let span = env.now().since(start) * 2;
@@ -275,6 +344,15 @@ impl Script {
         self.while_stopped(&[host], |world| world.hosts[host].env.disk().image())
     }
 
+    /// Returns a copy of the disk of host 0 with a value that is deleted and collected since.
+    pub fn copy_ghost(&mut self, key: &[u8]) -> DiskImage {
+        let context = self.put(0, key, None);
+        let copy = self.copy_disk(0);
+        self.delete(0, key, &context);
+        self.settle();
+        copy
+    }
+
     pub fn restore_disk(&mut self, host: usize, copy: &DiskImage) {
         self.while_stopped(&[host], |world| world.hosts[host].env.disk().restore(copy));
     }
@@ -294,7 +372,7 @@ impl Script {
         let mut keys = Vec::new();
         for key in build_keys(prefix, 300) {
             let value: Vec<_> = (0..2000).map(|_| self.rng.below(256) as u8).collect();
-            self.write(0, &Request::Put(PutBody { key: &key, context: &[], value: &value }), None);
+            self.write(0, &build_put(&key, &value), None);
             self.world.run_for(Duration::from_millis(20));
             keys.push(key);
             if self.list_tables(0) != before {

@@ -8,6 +8,8 @@ use coronet_probe::Bug;
 use coronet_sim_cluster::cluster::seeded::{find_bug, find_checker, list_cluster_bugs};
 use coronet_sim_cluster::cluster::{Options, run, upgrade};
 
+use crate::support::search_bug;
+
 /// A bug that 300 seeds do not expose counts as missed.
 const MAX_SEEDS_PER_BUG: u64 = 300;
 
@@ -80,12 +82,7 @@ fn search_remaining_bugs(next_bug: &AtomicUsize) {
 #[test]
 #[ignore = "searches seeds for seeded bugs"]
 fn upgrade_finds_a_raise_without_all_pledges() {
-    let seed = (0..MAX_SEEDS_PER_BUG).find(|seed| {
-        let report = upgrade::run_with_bug(*seed, Some(Bug::PledgesNotAwaited));
-        report.violations.iter().any(|line| line.contains("upgrade: "))
-    });
-    let seed = seed.expect("a seed that finds the bug");
-    assert_eq!(upgrade::run(seed).violations, Vec::<String>::new(), "seed {seed}");
+    search_bug(Bug::PledgesNotAwaited, "upgrade: ", 0..MAX_SEEDS_PER_BUG, upgrade::run_with_bug);
 }
 
 #[test]

@@ -5,14 +5,13 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use futures_util::future::join_all;
 
-use crate::hot_keys::set_delay;
 use crate::order::start;
 use crate::script::Script;
 
 /// The reply to EXEC, with spaces for its line ends.
 fn execute(script: &Script, commands: &str) -> String {
     let lines = format!("MULTI\n{}\nEXEC", commands.replace("; ", "\n"));
-    script.world.sim.block_on(script.exchange_redis(0, &lines)).trim_end().replace("\r\n", " ")
+    script.try_redis(0, &lines).trim_end().replace("\r\n", " ")
 }
 
 #[test]
@@ -88,14 +87,14 @@ fn transaction_stops_at_its_first_failure_and_leaves_no_value_without_its_lifeti
 #[test]
 fn of_simultaneous_renames_one_succeeds_and_the_others_leave_their_new_keys_as_they_were() {
     let script = &start("N=3", None);
-    let env = &script.world.sim.node_env("clients");
+    let env = &script.client_env();
     for turn in 0..30 {
         script.redis(0, "DEL to0\nSET to1 mine EX 1000\nDEL to2\nSADD to2 mine\nSET job work");
         let renames = join_all((0..3).map(async |client| {
             env.sleep(Duration::from_micros(turn * 40 * ((client + turn) % 3))).await;
             script.exchange_redis(client as usize, &format!("RENAME job to{client}")).await
         }));
-        let replies = script.world.sim.block_on(renames);
+        let replies = script.block_on(renames);
         assert_eq!(replies.iter().filter(|it| it.starts_with("+OK")).count(), 1, "{replies:?}");
         let earlier = [("EXISTS", "0"), ("GET", "mine"), ("SMEMBERS", "mine")];
         for (client, (reply, (read, found))) in replies.iter().zip(earlier).enumerate() {
@@ -110,11 +109,11 @@ fn of_simultaneous_renames_one_succeeds_and_the_others_leave_their_new_keys_as_t
 #[test]
 fn renames_in_opposite_directions_both_succeed() {
     let script = &start("N=3", None);
-    set_delay(script, 200);
+    script.set_delay(200);
     for _ in 0..20 {
         script.redis(0, "MSET a 1 b 2");
         let renames = ["RENAME a b", "RENAME b a"].map(|it| script.send_redis(0, it));
-        script.world.sim.block_on(join_all(renames));
+        script.block_on(join_all(renames));
         assert_eq!(script.redis(1, "EXISTS a b"), "1");
     }
 }
@@ -124,10 +123,8 @@ fn simultaneous_renames_to_one_key_leave_the_value_there() {
     let script = &start("N=3", None);
     for _ in 0..20 {
         script.redis(0, "DEL to\nSET job work");
-        let replies = script
-            .world
-            .sim
-            .block_on(join_all((0..3).map(|host| script.exchange_redis(host, "RENAME job to"))));
+        let renames = (0..3).map(|host| script.exchange_redis(host, "RENAME job to"));
+        let replies = script.block_on(join_all(renames));
         assert_eq!(replies.iter().filter(|it| it.starts_with("+OK")).count(), 1, "{replies:?}");
         assert_eq!(script.redis(1, "GET to"), "work");
     }

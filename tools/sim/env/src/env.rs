@@ -31,7 +31,6 @@ fn choose_read_unit(seed: u64, node: u32) -> usize {
 /// What survives a node's processes.
 pub(crate) struct NodeState {
     id: u32,
-    name: String,
     disk: Disk,
     rng: RefCell<Rng>,
     wall_offset: Cell<i64>,
@@ -42,10 +41,9 @@ pub(crate) struct NodeState {
 }
 
 impl NodeState {
-    pub(crate) fn new(id: u32, name: &str, executor: &Executor) -> Self {
+    pub(crate) fn new(id: u32, executor: &Executor) -> Self {
         NodeState {
             id,
-            name: name.to_owned(),
             disk: Disk::new(executor.fork_rng(), choose_read_unit(executor.seed(), id)),
             rng: RefCell::new(executor.fork_rng()),
             wall_offset: Cell::new(0),
@@ -93,10 +91,6 @@ impl SimEnv {
 
     pub(crate) fn node(&self) -> &Rc<NodeState> {
         &self.node
-    }
-
-    pub fn name(&self) -> &str {
-        &self.node.name
     }
 
     pub fn disk(&self) -> &Disk {

@@ -140,10 +140,6 @@ impl Executor {
         self.state.borrow().trace.digest()
     }
 
-    pub(crate) fn events(&self) -> u64 {
-        self.state.borrow().trace.events()
-    }
-
     pub(crate) fn is_alive(&self, owner: ProcessId) -> bool {
         self.state.borrow().is_alive(owner)
     }

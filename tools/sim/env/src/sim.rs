@@ -50,7 +50,7 @@ impl Sim {
             return SimEnv::new(&self.executor, node, self.executor.current_process(node.id()));
         }
         let id = u32::try_from(nodes.len() + 1).unwrap_or(u32::MAX);
-        let node = Rc::new(NodeState::new(id, name, &self.executor));
+        let node = Rc::new(NodeState::new(id, &self.executor));
         nodes.insert(name.to_owned(), Rc::clone(&node));
         SimEnv::new(&self.executor, &node, self.executor.add_node(id))
     }
@@ -124,10 +124,6 @@ impl Sim {
     /// Hash over each scheduling decision, I/O completion, fault and observation.
     pub fn trace_hash(&self) -> u64 {
         self.executor.trace_hash()
-    }
-
-    pub fn events(&self) -> u64 {
-        self.executor.events()
     }
 }
 

@@ -12,6 +12,12 @@ use std::time::Duration;
 use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES, TaskClass};
 use coronet_sim::{Faults, Sim, SimEnv, SimFile};
 
+fn start_node(seed: u64) -> (Sim, SimEnv) {
+    let sim = Sim::new(seed);
+    let env = sim.node_env("a");
+    (sim, env)
+}
+
 fn build_page(byte: u8) -> AlignedBuf {
     let mut buf = AlignedBuf::zeroed(PAGE_BYTES);
     buf.fill(byte);
@@ -24,8 +30,7 @@ async fn create_file(env: &SimEnv, path: &str) -> SimFile {
 
 /// Runs tasks that sleep, yield and write; returns the trace hash and their order of completion.
 fn run_history(seed: u64) -> (u64, Vec<u64>) {
-    let sim = Sim::new(seed);
-    let env = sim.node_env("a");
+    let (sim, env) = start_node(seed);
     let order = Rc::new(RefCell::new(Vec::new()));
     for task in 0..8u64 {
         let env = env.clone();
@@ -64,8 +69,7 @@ fn same_seed_gives_same_history() {
 
 #[test]
 fn sleep_advances_virtual_and_wall_clock() {
-    let sim = Sim::new(1);
-    let env = sim.node_env("a");
+    let (sim, env) = start_node(1);
     let start = env.now();
     let wall = env.wall_micros();
     sim.block_on(env.sleep(Duration::from_secs(3600)));
@@ -85,8 +89,7 @@ fn deadlock_is_reported_with_the_seed() {
 
 #[test]
 fn canceled_sleep_leaves_no_timer() {
-    let sim = Sim::new(1);
-    let env = sim.node_env("a");
+    let (sim, env) = start_node(1);
     sim.block_on(async {
         let long = Box::pin(env.sleep(Duration::from_secs(1000)));
         let short = Box::pin(env.sleep(Duration::from_millis(1)));
@@ -152,8 +155,7 @@ fn power_failure_may_lose_only_unsynced_bytes_and_names() {
     let mut name_lost = false;
     let mut all_kept = false;
     for seed in 0..100 {
-        let sim = Sim::new(seed);
-        let env = sim.node_env("a");
+        let (sim, env) = start_node(seed);
         sim.block_on(async {
             let synced = create_file(&env, "/synced").await;
             synced.write_at(0, build_page(1)).await.0.unwrap();
@@ -186,8 +188,7 @@ fn power_failure_may_lose_only_unsynced_bytes_and_names() {
 #[test]
 fn killed_process_loses_no_completed_write() {
     for seed in 0..50 {
-        let sim = Sim::new(seed);
-        let env = sim.node_env("a");
+        let (sim, env) = start_node(seed);
         let node = env.clone();
         env.spawn(TaskClass::Foreground, async move {
             let file = create_file(&node, "/f").await;
@@ -213,8 +214,7 @@ fn write_of_killed_process_lands_late_but_before_the_file_is_opened_for_writing(
     let path = Path::new("/f");
     let mut has_landed_late = false;
     for seed in 0..100 {
-        let sim = Sim::new(seed);
-        let env = sim.node_env("a");
+        let (sim, env) = start_node(seed);
         let node = env.clone();
         env.spawn(TaskClass::Foreground, async move {
             let file = create_file(&node, "/f").await;
@@ -238,8 +238,7 @@ fn write_of_killed_process_lands_late_but_before_the_file_is_opened_for_writing(
 
 #[test]
 fn hard_link_shares_bytes_and_outlives_first_name() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
+    let (sim, env) = start_node(4);
     sim.block_on(async {
         let file = create_file(&env, "/one").await;
         env.link(Path::new("/one"), Path::new("/two")).await.unwrap();
@@ -256,8 +255,7 @@ fn hard_link_shares_bytes_and_outlives_first_name() {
 
 #[test]
 fn read_ends_at_unaligned_end_of_file() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
+    let (sim, env) = start_node(4);
     sim.block_on(async {
         let file = create_file(&env, "/f").await;
         file.set_len(PAGE_BYTES as u64 + 100).await.unwrap();
@@ -270,8 +268,7 @@ fn read_ends_at_unaligned_end_of_file() {
 #[test]
 #[should_panic(expected = "direct I/O")]
 fn unaligned_read_panics() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
+    let (sim, env) = start_node(4);
     sim.block_on(async {
         let file = create_file(&env, "/f").await;
         drop(file.read_at(100, PAGE_BYTES).await);
@@ -280,8 +277,7 @@ fn unaligned_read_panics() {
 
 #[test]
 fn faults_are_reported_and_counted() {
-    let sim = Sim::new(6);
-    let env = sim.node_env("a");
+    let (sim, env) = start_node(6);
     sim.block_on(async {
         let file = create_file(&env, "/f").await;
         file.write_at(0, build_page(1)).await.0.unwrap();
@@ -310,8 +306,7 @@ fn faults_are_reported_and_counted() {
 
 #[test]
 fn full_disk_refuses_only_growth_until_space_is_freed() {
-    let sim = Sim::new(7);
-    let env = sim.node_env("a");
+    let (sim, env) = start_node(7);
     sim.block_on(async {
         let capacity = Some(2 * PAGE_BYTES as u64);
         env.disk().set_faults(Faults { capacity, ..Faults::none() });
@@ -332,8 +327,7 @@ fn full_disk_refuses_only_growth_until_space_is_freed() {
 
 #[test]
 fn image_restores_flipped_and_overwritten_bytes() {
-    let sim = Sim::new(8);
-    let env = sim.node_env("a");
+    let (sim, env) = start_node(8);
     let path = Path::new("/f");
     sim.block_on(async {
         let file = create_file(&env, "/f").await;

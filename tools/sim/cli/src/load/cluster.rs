@@ -31,16 +31,6 @@ const DEFAULT_PARTITIONS: u32 = 1024;
 const BOOTSTRAP_TIME: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// One data center: 25 to 75 µs one way, and ten times that for one send in 1000.
-const NETWORK: NetworkConditions = NetworkConditions {
-    delay: 50,
-    late: 1_000,
-    late_factor: 10,
-    reset: 0,
-    corrupt: 0,
-    bandwidth: None,
-};
-
 struct Host {
     env: SimEnv,
     membership: Membership,
@@ -65,8 +55,8 @@ impl Cluster {
             .map(|n| ([10, 0, 0, n], 4721).into())
             .collect();
         let recorder = Recorder::new(sim.node_env("recorder"), false);
-        let peer_network =
-            PeerNetwork::new(sim.node_env("wires"), sim.rng(), &addresses, NETWORK, &recorder);
+        let (wires, conditions) = (sim.node_env("wires"), NetworkConditions::DATA_CENTER);
+        let peer_network = PeerNetwork::new(wires, sim.rng(), &addresses, conditions, &recorder);
         let hosts = (0..addresses.len()).map(|host| Host {
             env: sim.node_env(&format!("node-{}", host + 1)),
             membership: build_membership(options, &peer_network, &addresses, host),

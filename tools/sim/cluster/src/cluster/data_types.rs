@@ -21,7 +21,7 @@ use super::check::{HealedCluster, SERVE_TIMEOUT};
 use super::clients::Directory;
 use super::history::History;
 use super::reply_checks::resolve_quorum;
-use super::requests::{self, GetRequest, build_strict_consistency, connect, with_timeout};
+use super::requests::{self, GetRequest, connect, with_timeout};
 use super::world::World;
 use crate::Client;
 
@@ -168,12 +168,7 @@ impl TypedClients {
     /// The context of a read that has returned the member.
     async fn read_member(&self, key: &str, digit: usize) -> Option<Vec<u8>> {
         let client = self.connect_to_any_node(self.draw_region()).await?;
-        let read = GetRequest {
-            keyspace: KeyspaceId::DEFAULT,
-            key: key.as_bytes(),
-            r: Quorum::MAJORITY,
-            consistency: build_strict_consistency(),
-        };
+        let read = GetRequest::new_strict(KeyspaceId::DEFAULT, key.as_bytes(), Quorum::MAJORITY);
         let found = requests::get(&self.env, &client, &read).await.ok()?;
         let value = TypedValue::decode(found.values.first()?);
         has_member(value.as_ref(), digit).then_some(found.context)

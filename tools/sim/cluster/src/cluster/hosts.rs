@@ -70,8 +70,7 @@ impl Host {
     }
 
     pub(super) fn set_replicas(&mut self, replicas: u8) {
-        let settings = &mut self.membership.settings;
-        settings.replicas = replicas;
+        self.settings_mut().replicas = replicas;
     }
 
     pub(super) fn settings(&self) -> &ClusterSettings {

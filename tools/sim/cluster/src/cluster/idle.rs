@@ -21,8 +21,7 @@ pub struct IdleCluster {
 
 impl IdleCluster {
     pub fn start(nodes: usize) -> Self {
-        let options =
-            Options { nodes: Some(nodes), faults: Some(Vec::new()), ..Options::default() };
+        let options = Options::new(nodes, &[]);
         let mut world = World::new(SEED, &options);
         world.hosts.iter_mut().for_each(|host| host.set_replicas(3));
         world.bootstrap();

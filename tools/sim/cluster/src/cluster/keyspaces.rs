@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{KeyspaceAction, KeyspaceRequest, Request, Settings};
-use coronet_net::{Op, RequestHeader, Status};
 use coronet_ring::KeyspaceId;
 use coronet_sim::{Rng, SimEnv};
 
 use super::history::{KeyRules, KeyStyle};
-use super::requests::{RESPONSE_TIMEOUT, with_timeout};
-use crate::Client;
+use super::requests::{connect, fetch_body};
+use super::world::World;
 
 pub(super) const KEYSPACE_NAME: &str = "special";
 
@@ -58,7 +57,7 @@ impl SpecialKeyspace {
         }
     }
 
-    fn to_setting(self) -> (&'static str, String) {
+    pub(super) fn to_setting(self) -> (&'static str, String) {
         let millis = |time: Duration| format!("{}ms", time.as_millis());
         match self {
             SpecialKeyspace::LastWriteWins => ("conflicts", "lww".to_owned()),
@@ -69,34 +68,27 @@ impl SpecialKeyspace {
             SpecialKeyspace::FifoBySize => ("compaction", "fifo(max=8KiB)".to_owned()),
         }
     }
-
-    /// Creates the keyspace; retries until `timeout`. Returns whether the cluster has it.
-    pub async fn create(self, env: &SimEnv, client: &Client, timeout: Duration) -> bool {
-        let (name, value) = self.to_setting();
-        create_keyspace(env, client, KEYSPACE_NAME, (name, &value), timeout).await
-    }
 }
 
+/// Creates a keyspace through the first host; retries until `timeout`.
 pub(super) async fn create_keyspace(
     env: &SimEnv,
-    client: &Client,
+    world: &World,
     name: &str,
     setting: (&str, &str),
     timeout: Duration,
-) -> bool {
+) -> Option<()> {
+    let node = world.directory.borrow()[0].clone()?;
+    let client = connect(env, &node).await?;
     let mut buffer = Vec::new();
     let settings = Settings::encode([setting], &mut buffer);
     let request = KeyspaceRequest { action: KeyspaceAction::Create, name, settings };
-    let request = Request::Keyspace(request);
-    let header = RequestHeader::new(Op::Keyspace, 0);
     let end = env.now().after(timeout);
     while env.now() < end {
-        let reply = client.call(&request, &header, None);
-        let reply = with_timeout(env, RESPONSE_TIMEOUT, reply).await.flatten();
-        if reply.is_some_and(|reply| reply.header.status == Status::Ok) {
-            return true;
+        if fetch_body(env, &client, &Request::Keyspace(request)).await.is_some() {
+            return Some(());
         }
         env.sleep(Duration::from_millis(100)).await;
     }
-    false
+    None
 }

@@ -192,7 +192,7 @@ pub(super) fn wait_until_settled(world: &mut World) {
         if world.sim.elapsed() >= end {
             let what =
                 format!("liveness: a topology change or its cleanup exceeds {SETTLE_TIMEOUT:?}");
-            return world.history.borrow_mut().report_violation(b"", &what);
+            return world.report_violation(&what);
         }
         world.run_for(POLL_INTERVAL);
     }

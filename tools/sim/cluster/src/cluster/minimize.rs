@@ -24,14 +24,8 @@ impl MinimizedRun {
 /// The first words of a violation, without keys and numbers.
 pub fn classify_violation(violation: &str) -> String {
     let (_, what) = violation.split_once(": ").unwrap_or(("", violation));
-    what.split_whitespace()
-        .filter(|word| !word.contains(|c: char| c.is_ascii_digit()))
-        .take(4)
-        .fold(String::new(), |mut kind, word| {
-            kind.push_str(word);
-            kind.push(' ');
-            kind
-        })
+    let words = what.split_whitespace().filter(|it| !it.contains(|c: char| c.is_ascii_digit()));
+    words.take(4).flat_map(|word| [word, " "]).collect()
 }
 
 /// Calls `run` at most `max_runs` times.

@@ -137,6 +137,31 @@ pub struct Options {
     pub bug: Option<Bug>,
 }
 
+impl Options {
+    /// So many nodes, under exactly these kinds of faults.
+    pub fn new(nodes: usize, faults: &[Fault]) -> Options {
+        Options { nodes: Some(nodes), faults: Some(faults.to_vec()), ..Options::default() }
+    }
+
+    pub fn clients(self, count: u64) -> Options {
+        Options { clients: Some(count), ..self }
+    }
+
+    pub fn seconds(self, seconds: u64) -> Options {
+        Options { millis: Some(seconds * 1_000), ..self }
+    }
+
+    /// Repairs and collects garbage 20 times as often as by default.
+    pub fn short_cycles(self) -> Options {
+        Options { repair_interval: Some(3), ..self }
+    }
+
+    /// A queue with short cycles.
+    pub fn queue(self) -> Options {
+        Options { is_queue: true, ..self.short_cycles() }
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     pub seed: u64,

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_net::codec::{ClusterRequest, Request};
-use coronet_net::{Op, RequestHeader, Status};
 use coronet_ring::gossip::snapshot;
 use coronet_ring::keyspace::ReplicaCounts;
 use coronet_ring::topology::Command;
@@ -18,7 +17,7 @@ use coronet_ring::{Epoch, KeyspaceId, PlacedNode, PlacementTable, Topology};
 use coronet_sim::{Rng, SimEnv};
 
 use super::keyspaces::KEYSPACE_NAME;
-use super::requests::{RESPONSE_TIMEOUT, connect, with_timeout};
+use super::requests::{connect, fetch_body};
 use super::world::World;
 use crate::{Client, NodeTransport};
 
@@ -114,10 +113,7 @@ pub(super) async fn send_request(
     client: &Client,
     request: ClusterRequest<'_>,
 ) -> Option<Vec<u8>> {
-    let header = RequestHeader::new(Op::Cluster, 0);
-    let request = Request::Cluster(request);
-    let reply = with_timeout(env, RESPONSE_TIMEOUT, client.call(&request, &header, None)).await??;
-    (reply.header.status == Status::Ok).then(|| reply.body.clone())
+    fetch_body(env, client, &Request::Cluster(request)).await
 }
 
 /// The topology that a node knows.

@@ -31,12 +31,7 @@ pub struct RecoveryTimes {
 /// # Panics
 /// If the node does not start.
 pub fn measure_restart(seed: u64, downtime: Duration) -> RecoveryTimes {
-    let options = Options {
-        nodes: Some(3),
-        faults: Some(Vec::new()),
-        millis: Some(1_000),
-        ..Options::default()
-    };
+    let options = Options::new(3, &[]).seconds(1);
     let mut world = World::new(seed, &options);
     world.bootstrap();
     world.stop_process(RESTARTED_HOST, false);

@@ -81,6 +81,13 @@ pub async fn connect(env: &SimEnv, network: &Rc<NodeTransport>) -> Option<Rc<Cli
     Some(client)
 }
 
+/// `None`: no response, or an error.
+pub async fn fetch_body(env: &SimEnv, client: &Client, request: &Request<'_>) -> Option<Vec<u8>> {
+    let header = RequestHeader::new(request.op(), 0);
+    let reply = with_timeout(env, RESPONSE_TIMEOUT, client.call(request, &header, None)).await??;
+    (reply.header.status == Status::Ok).then_some(reply.body)
+}
+
 pub struct GetRequest<'a> {
     pub keyspace: KeyspaceId,
     pub key: &'a [u8],
@@ -183,36 +190,16 @@ pub async fn list_keys(
 /// Starts a round of anti-entropy on a node; returns its number. `None`: no response, or an error.
 pub async fn start_repair(env: &SimEnv, client: &Client) -> Option<u64> {
     let command = AdminRequest::Repair { keyspace: "", is_full: false };
-    fetch_counters(env, client, &Request::Admin(command), Op::Admin).await?.get("repair_round")
+    let body = fetch_body(env, client, &Request::Admin(command)).await?;
+    StatsReply::decode(&body).ok()?.get("repair_round")
 }
 
 /// Returns the counters of a node. `None`: no response, or an error.
 pub async fn fetch_stats(env: &SimEnv, client: &Client) -> Option<StatsReply> {
-    fetch_counters(env, client, &Request::Stats, Op::Stats).await
-}
-
-async fn fetch_counters(
-    env: &SimEnv,
-    client: &Client,
-    request: &Request<'_>,
-    op: Op,
-) -> Option<StatsReply> {
-    let header = RequestHeader::new(op, 0);
-    let reply = client.call(request, &header, None);
-    let reply = with_timeout(env, RESPONSE_TIMEOUT, reply).await??;
-    match reply.header.status {
-        Status::Ok => StatsReply::decode(&reply.body).ok(),
-        _ => None,
-    }
+    StatsReply::decode(&fetch_body(env, client, &Request::Stats).await?).ok()
 }
 
 /// Returns a node's view of the cluster. `None`: no response, or an error.
 pub async fn fetch_topology(env: &SimEnv, client: &Client) -> Option<TopologyReply> {
-    let header = RequestHeader::new(Op::Topology, 0);
-    let reply = with_timeout(env, RESPONSE_TIMEOUT, client.call(&Request::Topology, &header, None))
-        .await??;
-    match reply.header.status {
-        Status::Ok => TopologyReply::decode(&reply.body).ok(),
-        _ => None,
-    }
+    TopologyReply::decode(&fetch_body(env, client, &Request::Topology).await?).ok()
 }

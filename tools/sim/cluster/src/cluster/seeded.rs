@@ -135,18 +135,15 @@ pub fn find_checker(violation: &str) -> &'static str {
 
 /// Options of the runs that search for a bug: the faults that can reveal it, if few can.
 fn choose_options(bug: Bug) -> Options {
-    let all = Options { bug: Some(bug), ..Options::default() };
+    let all = Options::default();
     let with_faults = |faults: &[Fault]| Options { faults: Some(faults.to_vec()), ..all.clone() };
-    let with_applications = |nodes, faults: &[Fault]| Options {
-        nodes: Some(nodes),
-        clients: Some(0),
-        millis: Some(12_000),
-        ..with_faults(faults)
-    };
+    let with_applications = |nodes, faults| Options::new(nodes, faults).clients(0).seconds(12);
+    let with_feed =
+        |faults| Options { has_feed: true, ..Options::new(1, faults).clients(1).seconds(6) };
     match bug {
         Bug::OwnClockTrusted => with_applications(3, &[Fault::Skew]),
         // The only node of a cluster sheds its actors at once.
-        Bug::KeyWearsOut => Options { millis: Some(1_000), ..with_applications(2, &[Fault::Kill]) },
+        Bug::KeyWearsOut => with_applications(2, &[Fault::Kill]).seconds(1),
         Bug::FallbackDeniesValue => with_applications(5, &[Fault::Partition]),
         Bug::ExpiryRewritesValue | Bug::PinnedTokenForgotten => {
             with_applications(3, &[Fault::Reset])
@@ -158,175 +155,94 @@ fn choose_options(bug: Bug) -> Options {
         Bug::IssuerCountsEarly | Bug::AckBeforeSync => {
             with_faults(&[Fault::Power, Fault::SlowDisk])
         }
-        Bug::WriteBackSkipped => Options { nodes: Some(3), ..with_faults(&[Fault::Partition]) },
-        Bug::StuckReplicaAwaited => Options { nodes: Some(3), ..with_faults(&[Fault::StuckCore]) },
+        Bug::WriteBackSkipped => Options::new(3, &[Fault::Partition]),
+        Bug::StuckReplicaAwaited => Options::new(3, &[Fault::StuckCore]),
         Bug::OldIncarnation => with_faults(&[Fault::Power]),
-        Bug::WalChecksumIgnored => Options {
-            nodes: Some(1),
-            clients: Some(12),
-            millis: Some(20_000),
-            ..with_faults(&[Fault::Power])
-        },
+        Bug::WalChecksumIgnored => Options::new(1, &[Fault::Power]).clients(12).seconds(20),
         // Keys are absent only at the start.
-        Bug::AbsentWithoutContext => Options {
-            nodes: Some(3),
-            clients: Some(12),
-            millis: Some(1_000),
-            ..with_faults(&[Fault::Slow])
-        },
+        Bug::AbsentWithoutContext => Options::new(3, &[Fault::Slow]).clients(12).seconds(1),
         // A power failure loses the hints, which would bring the missed writes.
         Bug::RepairSkipped => Options {
-            nodes: Some(3),
-            millis: Some(5_000),
             without_anti_entropy: true,
-            ..with_faults(&[Fault::Partition, Fault::Power])
+            ..Options::new(3, &[Fault::Partition, Fault::Power]).seconds(5)
         },
-        Bug::RepairOneWay => Options {
-            nodes: Some(3),
-            millis: Some(6_000),
-            ..with_faults(&[Fault::Partition, Fault::Power])
-        },
-        Bug::EmptyReplicaAnswers | Bug::RebuildCopiesNothing => Options {
-            nodes: Some(3),
-            clients: Some(2),
-            millis: Some(6_000),
-            ..with_faults(&[Fault::EmptyDisk])
-        },
+        Bug::RepairOneWay => Options::new(3, &[Fault::Partition, Fault::Power]).seconds(6),
+        Bug::EmptyReplicaAnswers | Bug::RebuildCopiesNothing => {
+            Options::new(3, &[Fault::EmptyDisk]).clients(2).seconds(6)
+        }
         // A second replica would hide what a transfer has missed.
-        Bug::TransferCopiesNothing | Bug::LeftoversKept => Options {
-            nodes: Some(1),
-            clients: Some(2),
-            millis: Some(6_000),
-            ..with_faults(&[Fault::Join, Fault::Leave])
-        },
+        Bug::TransferCopiesNothing | Bug::LeftoversKept => {
+            Options::new(1, &[Fault::Join, Fault::Leave]).clients(2).seconds(6)
+        }
         Bug::AbsentNodeIgnored
-        | Bug::FallbackCopiesKept
         | Bug::GarbageKept
         | Bug::RewrittenKeyCollected
         | Bug::CollectedDotsNotRecorded
-        | Bug::GhostsKept => Options {
-            nodes: Some(if bug == Bug::FallbackCopiesKept { 4 } else { 3 }),
-            is_queue: true,
-            repair_interval: Some(3),
-            ..with_faults(&[Fault::Reset])
-        },
-        Bug::RemainingReplicasCopyNothing => Options {
-            nodes: Some(3),
-            is_queue: true,
-            repair_interval: Some(3),
-            ..with_faults(&[Fault::Replicas])
-        },
-        Bug::ForgottenDotsNotRecorded | Bug::StaleWritesDropped | Bug::StaleHintsKept => Options {
-            nodes: Some(4),
-            is_queue: true,
-            repair_interval: Some(3),
-            stale_after: Some(3),
-            ..with_faults(&[Fault::Reset])
-        },
-        Bug::FeedSkipsNewLogs | Bug::FeedOmitsMerges => Options {
-            nodes: Some(1),
-            clients: Some(1),
-            millis: Some(6_000),
-            has_feed: true,
-            ..with_faults(match bug {
-                Bug::FeedSkipsNewLogs => &[Fault::Join],
-                _ => &[Fault::Join, Fault::Leave],
-            })
-        },
+        | Bug::GhostsKept => Options::new(3, &[Fault::Reset]).queue(),
+        Bug::FallbackCopiesKept => Options::new(4, &[Fault::Reset]).queue(),
+        Bug::RemainingReplicasCopyNothing => Options::new(3, &[Fault::Replicas]).queue(),
+        Bug::ForgottenDotsNotRecorded | Bug::StaleWritesDropped | Bug::StaleHintsKept => {
+            Options { stale_after: Some(3), ..Options::new(4, &[Fault::Reset]).queue() }
+        }
+        Bug::FeedSkipsNewLogs => with_feed(&[Fault::Join]),
+        Bug::FeedOmitsMerges => with_feed(&[Fault::Join, Fault::Leave]),
         Bug::ActorsCombinedEarly | Bug::IncrementCountedTwice | Bug::RemovedMemberReturns => {
             Options {
-                nodes: Some(3),
-                clients: Some(1),
-                millis: Some(8_000),
                 has_data_types: true,
-                ..with_faults(&[Fault::Partition])
+                ..Options::new(3, &[Fault::Partition]).clients(1).seconds(8)
             }
         }
         Bug::RestoreReadsOneCopy | Bug::RestoreSkipsDeletedKey | Bug::RestoreKeepsDots => Options {
-            nodes: Some(3),
-            clients: Some(1),
-            millis: Some(8_000),
             has_backups: true,
-            ..with_faults(&[Fault::Partition])
+            ..Options::new(3, &[Fault::Partition]).clients(1).seconds(8)
         },
-        Bug::PartnersNotAwaited | Bug::JournalGapIgnored => Options {
-            nodes: Some(1),
-            is_queue: true,
-            has_regions: true,
-            repair_interval: Some(3),
-            ..with_faults(&[Fault::Kill])
-        },
-        Bug::ListIgnoresSplit | Bug::CleanupIgnoresSplit => Options {
-            nodes: Some(6),
-            clients: Some(2),
-            millis: Some(8_000),
-            ..with_faults(&[Fault::Rebalance])
-        },
-        Bug::ClockSpikeTrusted => {
-            Options { nodes: Some(1), millis: Some(8_000), ..with_faults(&[Fault::ClockSpike]) }
+        Bug::PartnersNotAwaited | Bug::JournalGapIgnored => {
+            Options { has_regions: true, ..Options::new(1, &[Fault::Kill]).queue() }
         }
+        Bug::ListIgnoresSplit | Bug::CleanupIgnoresSplit => {
+            Options::new(6, &[Fault::Rebalance]).clients(2).seconds(8)
+        }
+        Bug::ClockSpikeTrusted => Options::new(1, &[Fault::ClockSpike]).seconds(8),
         Bug::FullWindowIsFailure
         | Bug::ResponsesDropped
         | Bug::SlowMessageIsStall
         | Bug::HintsTrickle => Options { is_bulk: true, ..all },
-        Bug::RecordAnsweredEarly => {
-            Options { nodes: Some(3), ..with_faults(&[Fault::Power, Fault::SlowDisk]) }
+        Bug::RecordAnsweredEarly => Options::new(3, &[Fault::Power, Fault::SlowDisk]),
+        Bug::LateAnswerCountsForNext => {
+            Options::new(3, &[Fault::Slow, Fault::SlowDisk]).clients(12)
         }
-        Bug::LateAnswerCountsForNext => Options {
-            nodes: Some(3),
-            clients: Some(12),
-            ..with_faults(&[Fault::Slow, Fault::SlowDisk])
-        },
         Bug::NewReplicasNotAwaited | Bug::FastWriteIgnoresMove => with_faults(&[Fault::Rebalance]),
-        Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
-            nodes: Some(1),
-            clients: Some(40),
-            millis: Some(40_000),
-            ..with_faults(&[Fault::Power, Fault::SlowDisk])
-        },
+        Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => {
+            Options::new(1, &[Fault::Power, Fault::SlowDisk]).clients(40).seconds(40)
+        }
         // Anti-entropy repairs what a lost hint leaves behind.
         Bug::HintNotStored => Options { without_anti_entropy: true, ..all },
         Bug::HintsLostAtStart => Options {
-            nodes: Some(4),
             without_anti_entropy: true,
-            ..with_faults(&[Fault::Partition, Fault::Kill])
+            ..Options::new(4, &[Fault::Partition, Fault::Kill])
         },
-        Bug::HintDeletedWhenSent => Options {
-            nodes: Some(4),
-            without_anti_entropy: true,
-            millis: Some(8_000),
-            ..with_faults(&[Fault::FullDisk])
-        },
-        // Large siblings arise when many clients write on both sides of a partition.
-        Bug::LargeMergeRefused => Options {
-            nodes: Some(3),
-            clients: Some(12),
-            millis: Some(10_000),
-            ..with_faults(&[Fault::Partition])
-        },
-        Bug::LastWriteIgnoresDelete => Options {
-            nodes: Some(3),
-            clients: Some(12),
-            ..with_faults(&[Fault::Partition, Fault::Slow, Fault::Clog])
-        },
-        // Many writes while a retry is under way, and clocks that do not jump.
-        Bug::RetryUndoesLaterWrite => Options {
-            nodes: Some(3),
-            clients: Some(12),
-            ..with_faults(&[Fault::Pause, Fault::Partition])
-        },
-        // Values expire only if no client writes the key within its time to live.
-        Bug::DotsReissuedAfterExpiry => {
-            Options { clients: Some(1), millis: Some(40_000), ..with_faults(&[Fault::Pause]) }
+        Bug::HintDeletedWhenSent => {
+            Options { without_anti_entropy: true, ..Options::new(4, &[Fault::FullDisk]).seconds(8) }
         }
+        // Large siblings arise when many clients write on both sides of a partition.
+        Bug::LargeMergeRefused => Options::new(3, &[Fault::Partition]).clients(12).seconds(10),
+        Bug::LastWriteIgnoresDelete => {
+            Options::new(3, &[Fault::Partition, Fault::Slow, Fault::Clog]).clients(12)
+        }
+        // Many writes while a retry is under way, and clocks that do not jump.
+        Bug::RetryUndoesLaterWrite => {
+            Options::new(3, &[Fault::Pause, Fault::Partition]).clients(12)
+        }
+        // Values expire only if no client writes the key within its time to live.
+        Bug::DotsReissuedAfterExpiry => with_faults(&[Fault::Pause]).clients(1).seconds(40),
         _ => all,
     }
 }
 
 /// Returns the report of the first seed that fails with the bug and passes without it.
 pub fn find_bug(bug: Bug, mut seeds: Range<u64>) -> Option<Report> {
-    let broken = choose_options(bug);
-    let right = Options { bug: None, ..broken.clone() };
+    let right = choose_options(bug);
+    let broken = Options { bug: Some(bug), ..right.clone() };
     seeds.find_map(|seed| {
         let report = run(seed, &broken);
         let promotion = choose_promotion(seed, Some(bug));
@@ -370,26 +286,15 @@ fn format_arguments(options: &Options) -> String {
             let _ = write!(text, " --{name} {number}");
         }
     }
-    if options.is_queue {
-        text.push_str(" --queue");
-    }
-    if options.is_bulk {
-        text.push_str(" --bulk");
-    }
-    if options.has_feed {
-        text.push_str(" --feed");
-    }
-    if options.has_data_types {
-        text.push_str(" --data-types");
-    }
-    if options.has_backups {
-        text.push_str(" --backups");
-    }
-    if options.has_regions {
-        text.push_str(" --regions");
-    }
-    if options.without_anti_entropy {
-        text.push_str(" --without-anti-entropy");
-    }
+    let flags = [
+        (" --queue", options.is_queue),
+        (" --bulk", options.is_bulk),
+        (" --feed", options.has_feed),
+        (" --data-types", options.has_data_types),
+        (" --backups", options.has_backups),
+        (" --regions", options.has_regions),
+        (" --without-anti-entropy", options.without_anti_entropy),
+    ];
+    text.extend(flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)));
     text
 }

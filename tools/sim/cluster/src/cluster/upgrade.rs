@@ -131,7 +131,7 @@ fn check_old_nodes(world: &World) {
         && log.any(|line| line.contains(&raised))
     {
         let text = "upgrade: the version is raised while a node runs the old release";
-        world.history.borrow_mut().report_violation(b"", text);
+        world.report_violation(text);
     }
 }
 
@@ -151,7 +151,7 @@ fn finish_upgrade(world: &mut World) {
         });
         if version != Some(ClusterVersion::NEWEST) {
             let text = format!("upgrade: node {host} has {version:?} after the raise");
-            world.history.borrow_mut().report_violation(b"", &text);
+            world.report_violation(&text);
         }
     }
 }

@@ -51,7 +51,7 @@ impl Workloads {
             world.run_for(QUIESCE_TIME * 3); // longer than any client timeout
         }
         if !self.clients.has_ended() {
-            world.history.borrow_mut().report_violation(b"", "liveness: a client waits forever");
+            world.report_violation("liveness: a client waits forever");
         }
     }
 

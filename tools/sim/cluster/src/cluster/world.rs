@@ -19,12 +19,11 @@ use super::data_types::TypedClients;
 use super::fault::Fault;
 use super::history::History;
 pub use super::hosts::Host;
-use super::keyspaces::SpecialKeyspace;
+use super::keyspaces::{KEYSPACE_NAME, SpecialKeyspace, create_keyspace};
 use super::membership::{self, Operator};
 use super::nemesis::{Nemesis, PlannedFault};
 use super::operations::StepSelection;
 use super::pace::Pace;
-use super::requests::connect;
 use crate::peer_network::{NetworkConditions, PeerNetwork};
 use crate::record::Recorder;
 
@@ -149,18 +148,18 @@ impl World {
         self.run_for(BOOTSTRAP_TIME);
     }
 
+    /// Reports a violation that concerns no single key.
+    pub(super) fn report_violation(&self, what: &str) {
+        self.history.borrow_mut().report_violation(b"", what);
+    }
+
     pub(super) fn create_keyspace(&mut self) {
         let Some(special) = self.special_keyspace else { return };
         let env = &self.sim.node_env("clients");
-        let network = self.directory.borrow()[0].clone();
-        let is_created = self.sim.block_on(async {
-            let client = connect(env, &network?).await?;
-            special.create(env, &client, KEYSPACE_TIMEOUT).await.then_some(())
-        });
-        if is_created.is_none() {
-            self.history
-                .borrow_mut()
-                .report_violation(b"", "liveness: a keyspace cannot be created");
+        let (name, value) = special.to_setting();
+        let creation = create_keyspace(env, self, KEYSPACE_NAME, (name, &value), KEYSPACE_TIMEOUT);
+        if self.sim.block_on(creation).is_none() {
+            self.report_violation("liveness: a keyspace cannot be created");
         }
     }
 

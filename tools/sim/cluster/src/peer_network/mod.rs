@@ -99,6 +99,12 @@ pub struct NetworkConditions {
     pub bandwidth: Option<u32>,
 }
 
+impl NetworkConditions {
+    /// 25 to 75 µs one way, and ten times that for one send in 1000.
+    pub const DATA_CENTER: Self =
+        Self { delay: 50, late: 1_000, late_factor: 10, reset: 0, corrupt: 0, bandwidth: None };
+}
+
 pub struct PeerNetwork {
     env: SimEnv,
     rng: RefCell<Rng>,

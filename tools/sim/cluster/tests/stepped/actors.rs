@@ -5,42 +5,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_ring::rpc::{AppliedWrite, Call, ClientWrite, Durability, Preface, Reply};
+use coronet_ring::rpc::ClientWrite;
 use coronet_ring::{
-    Actor, Cycle, Epoch, Incarnation, KeyspaceId, NodeId, ObjectRef, PlacedNode, PlacementTable,
-    Replication, Topology,
+    Actor, Epoch, Incarnation, KeyspaceId, NodeId, ObjectRef, Replication, Topology,
 };
-use coronet_server::node::{CoreMessage, MemberView, PlacementView, ShardRequest};
+use coronet_server::node::{CoreMessage, MemberView, PlacementView};
 use coronet_sim::Faults;
 use futures_util::future::{Either, select};
 
-use crate::stepped::support::{TestNode, build_config};
+use crate::stepped::support::{
+    NODE, OTHER_NODE, TestNode, build_apply, expect_object, place_on_both,
+};
 
 const FIRST_ACTOR: Actor = Actor(77);
 
 /// Returns the actor of the write's dot.
 fn write_key(node: &TestNode, key: &[u8]) -> Actor {
     let write = ClientWrite { value: Some(vec![1]), replace: true, ..ClientWrite::default() };
-    let request = ShardRequest {
-        rpc_id: 1,
-        keyspace: KeyspaceId::DEFAULT,
-        partition: node.map.partition_of(key),
-        key: key.to_vec(),
-        deadline: None,
-        topology: u64::MAX,
-        cycle: Cycle(0),
-        request: Call::Apply {
-            write,
-            preface: Preface::default(),
-            durability: Durability::Durable,
-            hint_for: None,
-        },
-    };
-    let responses = node.send_shard_request(0, request);
-    let Reply::Applied { write: AppliedWrite { object, .. }, .. } = &responses[0] else {
-        panic!("{responses:?}")
-    };
-    ObjectRef::decode(object).unwrap().siblings().next().unwrap().dot.actor
+    let request = node.build_request(key, build_apply(write, None));
+    let object = expect_object(node.send_shard_request(0, request).remove(0));
+    ObjectRef::decode(&object).unwrap().siblings().next().unwrap().dot.actor
 }
 
 fn find_served_key(node: &TestNode, topology: &Topology, id: NodeId) -> Vec<u8> {
@@ -55,11 +39,8 @@ fn find_served_key(node: &TestNode, topology: &Topology, id: NodeId) -> Vec<u8> 
 
 /// Writes two keys and gives the partition of the second to another node. Returns both keys.
 fn give_up_partition(node: &TestNode) -> [Vec<u8>; 2] {
-    let config = build_config(1);
-    let ids = [config.node_id, NodeId(101)];
-    let placed = ids.map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
-    let table = PlacementTable::create(Epoch(1), config.partitions, 1, placed.into()).unwrap();
-    let topology = Topology::first(table);
+    let ids = [NODE, OTHER_NODE];
+    let topology = Topology::first(place_on_both(Epoch(1), 1));
     let keys = ids.map(|id| find_served_key(node, &topology, id));
     assert_eq!(keys.each_ref().map(|key| write_key(node, key)), [FIRST_ACTOR; 2]);
     let stage = topology.placed_since();
@@ -70,7 +51,7 @@ fn give_up_partition(node: &TestNode) -> [Vec<u8>; 2] {
     }));
     node.cores[0].on_core_message(CoreMessage::CleanUp { stage });
     node.settle();
-    assert_eq!(node.cores[0].shard().unwrap().stats().node.leftovers_deleted, 1);
+    assert_eq!(node.shard().stats().node.leftovers_deleted, 1);
     keys
 }
 
@@ -95,7 +76,7 @@ fn shutdown_on_a_full_disk_ends() {
     let node = TestNode::new(1);
     give_up_partition(&node);
     node.env().disk().set_faults(Faults { capacity: Some(0), ..Faults::none() });
-    let shard = node.cores[0].shard().unwrap();
+    let shard = node.shard();
     let timeout = pin!(node.env().sleep(Duration::from_secs(60)));
     assert!(matches!(node.sim.block_on(select(pin!(shard.close()), timeout)), Either::Left(_)));
 }

@@ -5,8 +5,6 @@ use std::cell::Cell;
 
 use coronet_net::Status;
 use coronet_net::codec::{PutBody, Request};
-use coronet_net::front_end::FrontEndProtocol;
-use coronet_server::node::ConnKind;
 use mimalloc::MiMalloc;
 
 use crate::stepped::support::{Conn, TestNode, parse_replies};
@@ -54,11 +52,7 @@ fn count_allocations(
     request: &Request<'_>,
     status: Status,
 ) -> f64 {
-    let mut input = Vec::new();
-    for _ in 0..PIPELINE_DEPTH {
-        request.encode(&conn.header(), None, &mut input);
-    }
-    count_per_request(node, conn, &input, |output| {
+    count_per_request(node, conn, &conn.encode(request, PIPELINE_DEPTH), |output| {
         let statuses: Vec<_> = parse_replies(output).iter().map(|reply| reply.status()).collect();
         assert_eq!(statuses, [status; PIPELINE_DEPTH]);
     })
@@ -103,7 +97,7 @@ fn get_over_resp_allocates_nothing() {
     let node = TestNode::new(1);
     let value = "v".repeat(1024);
     node.connect_client(0).put(b"k", value.as_bytes());
-    let conn = node.connect_as(0, ConnKind::FrontEnd(FrontEndProtocol::Resp));
+    let conn = node.connect_redis(0);
     let input = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(PIPELINE_DEPTH);
     let replies = format!("$1024\r\n{value}\r\n").repeat(PIPELINE_DEPTH);
     let check = |output: &[u8]| assert_eq!(output, replies.as_bytes());

@@ -2,43 +2,24 @@
 
 use std::time::Duration;
 
-use crate::stepped::support::{TestNode, build_config};
+use crate::stepped::support::{TestNode, build_definition};
 use coronet_ring::causality::object::ObjectRef;
-use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::rpc::{
     AppliedWrite, Call, ClientWrite, Durability, Preface, ReplicaError, Reply, WriteResult,
 };
-use coronet_ring::{Actor, Conflicts, Cycle, Dot, KeyspaceId, NodeId, merge};
-use coronet_server::node::{CoreMessage, ShardRequest};
+use coronet_ring::{Actor, Dot, Incarnation, KeyspaceId, merge};
+use coronet_server::node::ShardRequest;
 
 /// Actor of the test nodes.
 const ACTOR: Actor = Actor(77);
-
-fn start_node(cores: u16) -> TestNode {
-    TestNode::with(build_config(cores))
-}
 
 fn send_request(node: &TestNode, key: &[u8], request: Call) -> Vec<Reply> {
     send_request_in(node, KeyspaceId::DEFAULT, key, request)
 }
 
 fn send_request_in(node: &TestNode, keyspace: KeyspaceId, key: &[u8], request: Call) -> Vec<Reply> {
-    let partition = node.map.partition_of(key);
-    let key = key.to_vec();
-    let core = node.map.core_of(partition).0;
-    node.send_shard_request(
-        core,
-        ShardRequest {
-            rpc_id: 1,
-            keyspace,
-            partition,
-            key,
-            deadline: None,
-            topology: 1,
-            cycle: Cycle(0),
-            request,
-        },
-    )
+    let request = ShardRequest { keyspace, topology: 1, ..node.build_request(key, request) };
+    node.send_shard_request(node.map.core_of(request.partition).0, request)
 }
 
 /// Applies a client write; returns the object and the causal context of the reply.
@@ -90,18 +71,15 @@ fn merge_values(a: &[u8], b: &[u8]) -> Vec<Vec<u8>> {
 }
 
 fn count_renewals(node: &TestNode) -> u64 {
-    node.cores
-        .iter()
-        .map(|core| core.shard().unwrap().stats())
-        .map(|stats| stats.node.incarnation_renewals)
-        .sum()
+    let shards = node.cores.iter().map(|core| core.shard().unwrap());
+    shards.map(|shard| shard.stats().node.incarnation_renewals).sum()
 }
 
 /// If nothing reveals the loss, two writes share a dot, and a merge drops one of them.
 #[test]
 fn undetected_amnesia_issues_a_dot_twice() {
-    let before = start_node(1);
-    let after = start_node(1);
+    let before = TestNode::new(1);
+    let after = TestNode::new(1);
     let (old, _) = apply_write(&before, b"k", b"old", b"");
     let (new, _) = apply_write(&after, b"k", b"new", b"");
     assert_eq!(decode_dots(&old), decode_dots(&new));
@@ -110,8 +88,8 @@ fn undetected_amnesia_issues_a_dot_twice() {
 
 #[test]
 fn merged_object_reveals_amnesia() {
-    let before = start_node(2);
-    let after = start_node(2);
+    let before = TestNode::new(2);
+    let after = TestNode::new(2);
     let one = before.find_key(0, 1);
     let two = before.find_key(1, 1);
     let (old, _) = apply_write(&before, &two, b"old", b"");
@@ -126,8 +104,8 @@ fn merged_object_reveals_amnesia() {
 
 #[test]
 fn causal_context_reveals_amnesia() {
-    let before = start_node(1);
-    let after = start_node(1);
+    let before = TestNode::new(1);
+    let after = TestNode::new(1);
     apply_write(&before, b"k", b"older", b"");
     let (old, context) = apply_write(&before, b"k", b"old", b"");
     let (new, _) = apply_write(&after, b"k", b"new", &context);
@@ -139,8 +117,8 @@ fn causal_context_reveals_amnesia() {
 /// The engine's counters are above the old dot; only this key's object is stale.
 #[test]
 fn stale_copy_of_one_key_reveals_amnesia() {
-    let before = start_node(1);
-    let after = start_node(1);
+    let before = TestNode::new(1);
+    let after = TestNode::new(1);
     let (old, _) = apply_write(&before, b"k", b"old", b"");
     (0..50).for_each(|n| drop(apply_write(&after, format!("k{n}").as_bytes(), b"v", b"")));
     merge_object(&after, b"k", &old);
@@ -153,7 +131,7 @@ fn stale_copy_of_one_key_reveals_amnesia() {
 /// Read repairs, hints and contexts contain only dots that this node knows.
 #[test]
 fn node_without_amnesia_preserves_its_incarnation() {
-    let node = start_node(2);
+    let node = TestNode::new(2);
     for core in 0..2 {
         let key = node.find_key(core, 7);
         let (first, context) = apply_write(&node, &key, b"first", b"");
@@ -174,16 +152,12 @@ fn node_without_amnesia_preserves_its_incarnation() {
 /// Two replicas of a partitioned cluster may each accept a value of the maximum size.
 #[test]
 fn merge_is_not_limited_by_the_size_of_a_value() {
-    let one = start_node(1);
-    let mut other = build_config(1);
-    other.incarnation = coronet_ring::Incarnation(78);
-    let other = TestNode::with(other);
+    let one = TestNode::new(1);
+    let other = TestNode::configured(1, |config| config.incarnation = Incarnation(78));
     let (theirs, _) = apply_write(&other, b"k", &[2; 16 << 10], b"");
     apply_write(&one, b"k", &[1; 16 << 10], b"");
     merge_object(&one, b"k", &theirs);
-    let value = Some(vec![3; 16]);
-    let context = Vec::new();
-    let write = ClientWrite { value, context, ..ClientWrite::default() };
+    let write = ClientWrite { value: Some(vec![3; 16]), ..ClientWrite::default() };
     let request = Call::Apply {
         write,
         preface: Preface::default(),
@@ -198,22 +172,9 @@ fn merge_is_not_limited_by_the_size_of_a_value() {
 }
 
 fn define_keyspace(node: &TestNode, options: &[(&str, &str)]) -> KeyspaceId {
-    let options = options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    let definition = KeyspaceDefinition {
-        name: "dropping".to_owned(),
-        version: 1,
-        author: NodeId(9),
-        dropped: false,
-        n: 1,
-        r: 1,
-        w: 1,
-        conflicts: Conflicts::Siblings,
-        options: options.collect(),
-    };
-    let id = definition.id();
-    node.cores[0].on_core_message(CoreMessage::DefineKeyspace(Box::new(definition)));
+    node.cores[0].on_core_message(build_definition("dropping", 1, options));
     node.settle();
-    id
+    KeyspaceId::of("dropping")
 }
 
 /// The copy was dropped as configured. Nothing is lost, so the incarnation stays.
@@ -226,8 +187,8 @@ fn object_dropped_by_age_is_not_a_lost_write() {
         (&[("ttl", "30d")][..], 1),
         (&[][..], 1),
     ] {
-        let before = start_node(1);
-        let node = start_node(1);
+        let before = TestNode::new(1);
+        let node = TestNode::new(1);
         let keyspace = define_keyspace(&before, options);
         let (old, _) = apply_write_in(&before, keyspace, b"k", b"old", b"");
         define_keyspace(&node, options);
@@ -250,7 +211,7 @@ fn copy_in_a_fifo_keyspace_ends_by_the_time_of_its_write_unless_a_client_has_mad
         (&[], &[FIFO], false),
         (&[], &[FIFO, ("fifo_since", "0")], true),
     ] {
-        let (source, node) = (start_node(1), start_node(1));
+        let (source, node) = (TestNode::new(1), TestNode::new(1));
         let keyspace = define_keyspace(&source, source_options);
         define_keyspace(&node, options);
         let (object, _) = apply_write_in(&source, keyspace, b"k", b"value", b"");
@@ -258,11 +219,8 @@ fn copy_in_a_fifo_keyspace_ends_by_the_time_of_its_write_unless_a_client_has_mad
         let merge = Call::Merge { object, durability: Durability::Buffered, hint_for: None };
         send_request_in(&node, keyspace, b"k", merge);
         let has_value = || {
-            matches!(
-                &send_request_in(&node, keyspace, b"k", Call::Read { max_inline_bytes: u32::MAX })
-                    [..],
-                [Reply::Copy(Some(_))]
-            )
+            let read = Call::Read { max_inline_bytes: u32::MAX };
+            matches!(send_request_in(&node, keyspace, b"k", read)[..], [Reply::Copy(Some(_))])
         };
         assert!(has_value());
         node.advance_time(minutes(20));

@@ -2,33 +2,24 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::{KeyListBuf, MultiGetResults, PutBody, Request};
-use coronet_net::{ErrorCode, Status};
+use coronet_net::Status;
+use coronet_net::codec::{KeyListBuf, MultiGetResults, Request};
 use coronet_probe::Promotion;
 use coronet_server::node::ShardConfig;
 
 use crate::stepped::support::{Conn, TestNode, build_config};
+use crate::support::{BUSY, build_put};
 
 const MAX_BUFFERED_BYTES: usize = 1 << 20;
 const VALUE: &[u8] = &[7; 16_000];
 
 fn start_node(cores: u16) -> TestNode {
-    let mut config = build_config(cores);
-    config.limits.max_buffered_bytes = MAX_BUFFERED_BYTES;
-    TestNode::with(config)
-}
-
-fn encode_gets(conn: &Conn<'_>, key: &[u8], count: usize) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for _ in 0..count {
-        Request::Get { key }.encode(&conn.header(), None, &mut bytes);
-    }
-    bytes
+    TestNode::configured(cores, |config| config.limits.max_buffered_bytes = MAX_BUFFERED_BYTES)
 }
 
 /// Buffered bytes and evicted connections of core 0.
 fn read_counters(node: &TestNode) -> (usize, u64) {
-    let stats = node.cores[0].shard().unwrap().stats().node;
+    let stats = node.shard().stats().node;
     (stats.client_buffer_bytes as usize, stats.connections_evicted)
 }
 
@@ -39,7 +30,7 @@ fn hundred_clients_that_do_not_read_stay_within_the_limit() {
     healthy.put(b"k", VALUE);
     let stalled: Vec<_> = (0..100).map(|_| node.connect_client(0)).collect();
     for conn in &stalled {
-        conn.send_bytes(&encode_gets(conn, b"k", 20));
+        conn.send_bytes(&conn.encode(&Request::Get { key: b"k" }, 20));
         assert!(read_counters(&node).0 <= MAX_BUFFERED_BYTES);
     }
     let dirty: Vec<_> = std::iter::from_fn(|| node.cores[0].next_dirty()).collect();
@@ -58,10 +49,7 @@ fn unfinished_requests_count_toward_the_limit() {
     let node = start_node(1);
     for _ in 0..100 {
         let conn = node.connect_client(0);
-        let mut bytes = Vec::new();
-        let put = Request::Put(PutBody { key: b"k", context: b"", value: VALUE });
-        put.encode(&conn.header(), None, &mut bytes);
-        conn.send_bytes(&bytes[..VALUE.len()]);
+        conn.send_bytes(&conn.encode(&build_put(b"k", VALUE), 1)[..VALUE.len()]);
     }
     let (bytes, evicted) = read_counters(&node);
     assert!(bytes <= MAX_BUFFERED_BYTES && evicted > 30, "{bytes} bytes, {evicted} evicted");
@@ -84,7 +72,7 @@ fn clients_that_read_are_throttled_and_get_all_replies() {
     let key = node.find_key(1, 0);
     let clients: Vec<_> = (0..8).map(|_| node.connect_client(0)).collect();
     clients[0].put(&key, VALUE);
-    clients.iter().for_each(|conn| conn.send_bytes(&encode_gets(conn, &key, 20)));
+    clients.iter().for_each(|conn| conn.send_bytes(&conn.encode(&Request::Get { key: &key }, 20)));
     let mut served = 0;
     for _ in 0..20 {
         node.settle();
@@ -105,10 +93,10 @@ fn replies_that_are_larger_than_expected_are_refused_instead_of_evicting_their_c
     for _ in 0..150 {
         conn.get(&small);
     }
-    conn.send_bytes(&encode_gets(&conn, &large, 100));
+    conn.send_bytes(&conn.encode(&Request::Get { key: &large }, 100));
     node.settle();
     let replies = conn.take_replies();
-    let busy = replies.iter().filter(|reply| reply.status() == Status::Error(ErrorCode::Busy));
+    let busy = replies.iter().filter(|reply| reply.status() == BUSY);
     assert_eq!((replies.len(), busy.count(), read_counters(&node).1), (100, 68, 0));
 }
 
@@ -121,7 +109,8 @@ fn flood_with_reads(node: &TestNode, prepare: impl Fn()) -> Vec<Conn<'_>> {
         (0..100).for_each(|_| drop(conn.get(&small)));
     }
     prepare();
-    clients.iter().for_each(|conn| conn.send_bytes(&encode_gets(conn, &large, 1000)));
+    let get = Request::Get { key: &large };
+    clients.iter().for_each(|conn| conn.send_bytes(&conn.encode(&get, 1000)));
     clients
 }
 
@@ -152,7 +141,7 @@ fn reads_are_busy_while_64_mib_of_copies_wait_for_the_coordinator() {
         assert!((63..=64).contains(&((copies * VALUE.len()) >> 20)), "{copies} copies");
         node.deliver_messages();
         let replies = clients.iter().flat_map(Conn::take_replies);
-        let busy = replies.filter(|reply| reply.status() == Status::Error(ErrorCode::Busy));
+        let busy = replies.filter(|reply| reply.status() == BUSY);
         assert_eq!(copies + busy.count(), 8000);
     });
 }
@@ -172,12 +161,9 @@ fn multi_get_of_many_times_the_limit_waits_for_its_reader_and_returns_every_valu
             node.settle();
             let frames = conn.take_replies();
             conn.core().on_output_sent(conn.id);
-            assert!(
-                frames.iter().map(|frame| frame.body.len()).sum::<usize>() <= MAX_BUFFERED_BYTES
-            );
-            for entry in
-                frames.iter().flat_map(|frame| MultiGetResults::decode(&frame.body).unwrap())
-            {
+            let bodies = frames.iter().map(|frame| &frame.body);
+            assert!(bodies.clone().map(Vec::len).sum::<usize>() <= MAX_BUFFERED_BYTES);
+            for entry in bodies.flat_map(|body| MultiGetResults::decode(body).unwrap()) {
                 let entry = entry.unwrap();
                 assert!(entry.result.unwrap().iter().map(|sibling| sibling.value).eq([VALUE]));
                 indexes.push(entry.index);

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use crate::stepped::support::{
-    Conn, Received, TestNode, build_config, decode_values, parse_replies,
-};
-use coronet_net::codec::{ErrorReply, Hello, HelloReply, KeyListBuf, PutBody, Request};
+use crate::stepped::support::{Conn, TestNode, build_config, decode_values, parse_replies};
+use crate::support::BUSY;
+use coronet_net::codec::{ErrorReply, Hello, HelloReply, KeyListBuf, Request};
 use coronet_net::{ErrorCode, Op, RequestHeader, Status};
 use coronet_ring::CoreId;
 
@@ -69,8 +68,7 @@ fn frames_may_be_split_and_pipelined() {
 fn invalid_request_is_refused_and_the_connection_stays_open() {
     let node = TestNode::new(1);
     let conn = node.connect_client(0);
-    let mut ping = Vec::new();
-    Request::Ping(b"p").encode(&conn.header(), None, &mut ping);
+    let ping = conn.encode(&Request::Ping(b"p"), 1);
     let rewritten = |at: usize, to: u8| {
         let mut bytes = ping.clone();
         bytes[at] = to;
@@ -81,13 +79,10 @@ fn invalid_request_is_refused_and_the_connection_stays_open() {
     conn.send_bytes(&rewritten(8, 99)); // version
     conn.send_bytes(&rewritten(9, 200)); // operation
     conn.send(&conn.header(), &Request::Get { key: &vec![1; 2000] });
-    conn.send(
-        &conn.header(),
-        &Request::Put(PutBody { key: b"k", context: b"", value: &[0; 17 << 10] }),
-    );
+    conn.send_put(b"k", &[0; 17 << 10]);
     conn.send(&conn.header(), &Request::Get { key: b"" });
     conn.send_bytes(&ping);
-    let statuses: Vec<_> = conn.take_replies().iter().map(Received::status).collect();
+    let statuses = conn.take_statuses();
     let expected = [
         Status::Error(ErrorCode::UnsupportedVersion),
         Status::Error(ErrorCode::UnknownOp),
@@ -103,18 +98,13 @@ fn invalid_request_is_refused_and_the_connection_stays_open() {
 #[test]
 fn invalid_framing_closes_the_connection() {
     let node = TestNode::new(1);
+    let mut damaged = Vec::new();
+    Request::Ping(b"p").encode(&RequestHeader::new(Op::Ping, 1), None, &mut damaged);
+    damaged[20] ^= 1;
     for (bytes, code) in [
         (vec![0xff; 100], ErrorCode::FrameTooLarge),
         (vec![1, 0, 0, 0, 9, 9, 9, 9], ErrorCode::BadFrame),
-        (
-            {
-                let mut ping = Vec::new();
-                Request::Ping(b"p").encode(&RequestHeader::new(Op::Ping, 1), None, &mut ping);
-                ping[20] ^= 1;
-                ping
-            },
-            ErrorCode::BadFrame,
-        ),
+        (damaged, ErrorCode::BadFrame),
     ] {
         let conn = node.connect_client(0);
         conn.send_bytes(&bytes);
@@ -179,16 +169,10 @@ fn silent_and_stalled_connections_time_out() {
 
 #[test]
 fn unread_replies_pause_a_connection_until_they_are_read() {
-    let mut config = build_config(1);
-    config.limits.max_output_bytes = 10_000;
-    let node = TestNode::with(config);
+    let node = TestNode::configured(1, |config| config.limits.max_output_bytes = 10_000);
     let conn = node.connect_client(0);
     conn.put(b"k", &[7; 4000]);
-    let mut bytes = Vec::new();
-    for _ in 0..50 {
-        Request::Get { key: b"k" }.encode(&conn.header(), None, &mut bytes);
-    }
-    conn.send_bytes(&bytes);
+    conn.send_bytes(&conn.encode(&Request::Get { key: b"k" }, 50));
     assert!(conn.core().next_dirty().is_some());
     let mut got = 0;
     let mut paused = 0;
@@ -205,9 +189,7 @@ fn unread_replies_pause_a_connection_until_they_are_read() {
 
 #[test]
 fn requests_in_flight_are_bounded() {
-    let mut config = build_config(2);
-    config.limits.max_in_flight = 4;
-    let node = TestNode::with(config);
+    let node = TestNode::configured(2, |config| config.limits.max_in_flight = 4);
     let conn = node.connect_client(0);
     let key = node.find_key(1, 0);
     for _ in 0..10 {
@@ -243,26 +225,27 @@ fn read_all(node: &TestNode, conn: &Conn<'_>, request: &Request<'_>, count: usiz
 
 #[test]
 fn multi_gets_in_flight_are_bounded_by_their_replies() {
-    let mut config = build_config(2);
-    config.limits.max_in_flight_bytes = 8 << 20;
-    let node = TestNode::with(config);
+    let node = TestNode::configured(2, |config| config.limits.max_in_flight_bytes = 8 << 20);
     let mut keys = KeyListBuf::new();
     assert!(keys.push(&node.find_key(1, 0)));
     let most = read_all(&node, &node.connect_client(0), &Request::MultiGet(keys.as_list()), 10);
     assert_eq!(most, 2, "each may read 4 MiB at once");
 }
 
-#[test]
-fn reads_in_flight_are_bounded_by_their_replies() {
-    let mut config = build_config(2);
-    config.limits.max_in_flight_bytes = 100_000;
-    let node = TestNode::with(config);
+/// Returns a connection whose replies were small so far, and the keys of a small and a large value.
+fn connect_small_reader(node: &TestNode) -> (Conn<'_>, [Vec<u8>; 2]) {
     let conn = node.connect_client(0);
-    let small = node.find_key(1, 0);
-    let large = node.find_key(1, 1);
+    let [small, large] = [0, 1].map(|salt| node.find_key(1, salt));
     conn.put(&small, b"v");
     conn.put(&large, &[7; 16_000]);
-    read_all(&node, &conn, &Request::Get { key: &small }, 300);
+    read_all(node, &conn, &Request::Get { key: &small }, 300);
+    (conn, [small, large])
+}
+
+#[test]
+fn reads_in_flight_are_bounded_by_their_replies() {
+    let node = TestNode::configured(2, |config| config.limits.max_in_flight_bytes = 100_000);
+    let (conn, [small, large]) = connect_small_reader(&node);
     assert!(read_all(&node, &conn, &Request::Get { key: &small }, 50) > 40);
     conn.get(&large);
     let most = read_all(&node, &conn, &Request::Get { key: &large }, 50);
@@ -275,12 +258,7 @@ fn read_without_room_for_its_reply_is_refused_as_busy() {
     config.limits.max_in_flight_bytes = 100_000;
     config.limits.max_output_bytes = 20_000;
     let node = TestNode::with(config);
-    let conn = node.connect_client(0);
-    let small = node.find_key(1, 0);
-    let large = node.find_key(1, 1);
-    conn.put(&small, b"v");
-    conn.put(&large, &[7; 16_000]);
-    read_all(&node, &conn, &Request::Get { key: &small }, 300);
+    let (conn, [_, large]) = connect_small_reader(&node);
     (0..50).for_each(|_| conn.send(&conn.header(), &Request::Get { key: &large }));
     assert!(conn.core().in_flight() > 40, "small replies are expected");
     node.settle();
@@ -289,8 +267,7 @@ fn read_without_room_for_its_reply_is_refused_as_busy() {
     let replies = parse_replies(&bytes);
     let ok = replies.iter().filter(|reply| reply.status() == Status::Ok).count();
     assert_eq!(ok, 7);
-    let busy: Vec<_> =
-        replies.iter().filter(|r| r.status() == Status::Error(ErrorCode::Busy)).collect();
+    let busy: Vec<_> = replies.iter().filter(|r| r.status() == BUSY).collect();
     assert_eq!(busy.len(), replies.len() - ok);
     assert!(ErrorReply::decode(&busy[0].body).unwrap().retry_after_ms > 0);
 }
@@ -333,7 +310,7 @@ fn replies_to_a_closed_connection_are_dropped() {
     let node = TestNode::new(2);
     let conn = node.connect_client(0);
     conn.send(&conn.header(), &Request::Get { key: &node.find_key(1, 0) });
-    conn.send(&conn.header(), &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
+    conn.send_put(b"k", b"v");
     conn.core().disconnect(conn.id);
     assert_eq!(conn.core().in_flight(), 0);
     node.settle();

@@ -163,36 +163,20 @@ fn crash_during_a_change_of_cores_loses_nothing() {
     });
 }
 
-struct TestDir {
-    sim: Sim,
-    env: SimEnv,
-}
-
-impl TestDir {
-    fn new() -> Self {
-        let sim = Sim::new(1);
-        TestDir { env: sim.node_env("node"), sim }
-    }
-
-    fn open(&self, cores: u16) -> DataDir {
-        let options = build_options(cores);
-        let env = &self.env;
-        self.sim.block_on(async move {
-            let data = DataDir::open(env, Path::new(DIR), &options).await.unwrap();
-            write_keys(env, &data, 0, 1).await;
-            data
-        })
-    }
-}
-
 #[test]
 fn each_start_renews_the_incarnation_also_on_a_copy() {
-    let dir = TestDir::new();
-    let first = dir.open(1).identity().clone();
-    let copy = dir.env.disk().image();
-    let second = dir.open(3).identity().clone();
-    dir.env.disk().restore(&copy);
-    let restored = dir.open(1).identity().clone();
+    let sim = Sim::new(1);
+    let env = sim.node_env("node");
+    let start = async |cores| {
+        let data = open_data_dir(&env, cores).await.unwrap();
+        write_keys(&env, &data, 0, 1).await;
+        data.identity().clone()
+    };
+    let first = sim.block_on(start(1));
+    let copy = env.disk().image();
+    let second = sim.block_on(start(3));
+    env.disk().restore(&copy);
+    let restored = sim.block_on(start(1));
     assert_eq!([second.node_id, restored.node_id], [first.node_id; 2]);
     assert_eq!(BTreeSet::from([first, second, restored].map(|it| it.incarnation.0)).len(), 3);
 }
@@ -230,7 +214,8 @@ fn node_stops_and_starts_on_a_disk_without_a_free_block() {
 
 #[test]
 fn change_of_cores_on_a_full_disk_names_the_space_that_suffices() {
-    let TestDir { sim, env } = TestDir::new();
+    let sim = Sim::new(1);
+    let env = sim.node_env("node");
     sim.block_on(async {
         write_keys(&env, &open_data_dir(&env, 2).await.unwrap(), 0, KEYS).await;
         let used = env.disk().used();

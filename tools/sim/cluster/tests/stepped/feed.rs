@@ -2,13 +2,13 @@
 //! feed is switched on.
 
 use coronet_net::Status;
-use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
+use coronet_ring::keyspace::DEFAULT_NAME;
 use coronet_ring::rpc::feed_log::{ChunkEnd, LogChunk, LogOffset, LogRead, LogStart};
 use coronet_ring::rpc::{Call, Reply};
-use coronet_ring::{Conflicts, Cycle, Horizon, KeyspaceId, PartitionId};
+use coronet_ring::{Cycle, Horizon, KeyspaceId, PartitionId};
 use coronet_server::node::{CollectionTask, CoreMessage, ShardConfig, ShardRequest};
 
-use crate::stepped::support::{TestNode, build_config};
+use crate::stepped::support::{TestNode, build_config, build_definition, build_partition_request};
 
 const FEED: (&str, &str) = ("feed", "1MiB");
 
@@ -21,31 +21,11 @@ fn start_with_feed(is_new_node: bool) -> TestNode {
 }
 
 fn define_default(node: &TestNode, version: u64, options: &[(&str, &str)]) {
-    let definition = KeyspaceDefinition {
-        name: DEFAULT_NAME.to_owned(),
-        version,
-        author: node.config.node_id,
-        dropped: false,
-        n: 1,
-        r: 1,
-        w: 1,
-        conflicts: Conflicts::Siblings,
-        options: options.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
-    };
-    node.cores[0].on_core_message(CoreMessage::DefineKeyspace(Box::new(definition)));
+    node.cores[0].on_core_message(build_definition(DEFAULT_NAME, version, options));
 }
 
 fn send_request(node: &TestNode, request: Call) -> Option<Reply> {
-    let request = ShardRequest {
-        rpc_id: 1,
-        keyspace: KeyspaceId::DEFAULT,
-        partition: PartitionId(0),
-        key: Vec::new(),
-        deadline: None,
-        topology: u64::MAX,
-        cycle: Cycle(9),
-        request,
-    };
+    let request = ShardRequest { cycle: Cycle(9), ..build_partition_request(request) };
     node.send_shard_request(0, request).pop()
 }
 

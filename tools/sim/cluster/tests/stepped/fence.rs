@@ -13,21 +13,30 @@ use coronet_ring::region::partners::{Partner, RegionCommand};
 use coronet_ring::rpc::listing::{KeyDigest, KnownKeys, LeafKeysPage};
 use coronet_ring::rpc::register::Register;
 use coronet_ring::rpc::step::{EncodedStep, HandoverRequest};
-use coronet_ring::rpc::{
-    AppliedWrite, Call, ClientWrite, Durability, Preface, ReplicaError, Reply,
-};
+use coronet_ring::rpc::{Call, ClientWrite, ReplicaError, Reply};
 use coronet_ring::topology::{Command, StaleStep};
 use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
 use coronet_server::node::{CoreMessage, MemberView, PlacementView, ShardRequest};
 
 use crate::stepped::ingestion::build_object;
-use crate::stepped::support::{TestNode, build_config};
+use crate::stepped::support::{
+    NODE, OTHER_NODE, TestNode, build_apply, build_config, expect_object, place_on_both,
+};
 
-pub const SUCCESSOR: NodeId = NodeId(101);
+pub const SUCCESSOR: NodeId = OTHER_NODE;
 
 pub fn place_all_partitions(id: NodeId, epoch: Epoch) -> PlacementTable {
     let nodes = vec![PlacedNode { id, rack: "rack".to_owned(), weight: 1 }];
     PlacementTable::create(epoch, build_config(1).partitions, 1, nodes).unwrap()
+}
+
+pub fn place_on_node() -> Topology {
+    Topology::first(place_all_partitions(NODE, Epoch(1)))
+}
+
+pub fn begin_move(first: &Topology, to: NodeId) -> Topology {
+    let target = place_all_partitions(to, Epoch(2));
+    first.apply(&Command::Begin { target, lost: [].into(), counts: [].into() }).unwrap()
 }
 
 pub fn publish_topology(node: &TestNode, topology: &Topology) {
@@ -38,32 +47,25 @@ pub fn publish_topology(node: &TestNode, topology: &Topology) {
     }));
 }
 
-/// A request of a coordinator that knows `topology`.
-fn build_request(node: &TestNode, topology: &Topology, request: Call) -> ShardRequest {
-    ShardRequest {
-        rpc_id: 1,
-        keyspace: KeyspaceId::DEFAULT,
-        partition: node.map.partition_of(b"k"),
-        key: b"k".to_vec(),
-        deadline: None,
-        topology: topology.version(),
-        cycle: Cycle(0),
-        request,
-    }
+/// Returns a node, its first topology, and the current one, which moves all data to [`SUCCESSOR`].
+fn start_moving_node() -> (TestNode, Topology, Topology) {
+    let (node, first) = (TestNode::new(1), place_on_node());
+    let filling = begin_move(&first, SUCCESSOR);
+    publish_topology(&node, &filling);
+    (node, first, filling)
 }
 
-fn build_write() -> Call {
-    let write = ClientWrite { value: Some(vec![1]), ..ClientWrite::default() };
-    Call::Apply {
-        write,
-        preface: Preface::default(),
-        durability: Durability::Durable,
-        hint_for: None,
-    }
+/// A request of a coordinator that knows `topology`.
+fn build_request(node: &TestNode, topology: &Topology, request: Call) -> ShardRequest {
+    ShardRequest { topology: topology.version(), ..node.build_request(b"k", request) }
+}
+
+fn build_write(hint_for: Option<NodeId>) -> Call {
+    build_apply(ClientWrite { value: Some(vec![1]), ..ClientWrite::default() }, hint_for)
 }
 
 fn write_key(node: &TestNode, topology: &Topology) -> Reply {
-    node.send_shard_request(0, build_request(node, topology, build_write())).pop().unwrap()
+    node.send_shard_request(0, build_request(node, topology, build_write(None))).pop().unwrap()
 }
 
 pub fn list_partition(node: &TestNode, topology: &Topology) -> Vec<KeyDigest> {
@@ -78,20 +80,15 @@ pub fn list_partition(node: &TestNode, topology: &Topology) -> Vec<KeyDigest> {
 #[test]
 fn only_an_outdated_write_is_refused_once_an_added_replica_has_listed_the_partition() {
     let node = TestNode::new(1);
-    let config = build_config(1);
-    let first = Topology::first(place_all_partitions(config.node_id, Epoch(1)));
-    let nodes =
-        [config.node_id, SUCCESSOR].map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
-    let target = PlacementTable::create(Epoch(2), config.partitions, 2, nodes.into()).unwrap();
+    let first = place_on_node();
+    let target = place_on_both(Epoch(2), 2);
     let counts = [(KeyspaceId::DEFAULT, 2)].into();
     let filling = first.apply(&Command::Begin { target, lost: [].into(), counts }).unwrap();
     publish_topology(&node, &filling);
     let send = |known, request| node.send_shard_request(0, build_request(&node, known, request));
     // A relay lists whole partitions at any time.
-    send(
-        &filling,
-        Call::ListLeaves { leaves: LeafSet::ALL, after: None, is_transfer: false, known: None },
-    );
+    let leaves = LeafSet::ALL;
+    send(&filling, Call::ListLeaves { leaves, after: None, is_transfer: false, known: None });
     assert_eq!(write_key(&node, &first), Reply::Stored);
     assert_eq!(list_partition(&node, &filling).len(), 1);
     assert_eq!(write_key(&node, &first), Reply::Refused(ReplicaError::NotReplica));
@@ -102,7 +99,7 @@ fn only_an_outdated_write_is_refused_once_an_added_replica_has_listed_the_partit
 #[test]
 fn listing_includes_a_write_that_waits_for_its_object() {
     let node = TestNode::new(1);
-    let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    let topology = place_on_node();
     assert_eq!(write_key(&node, &topology), Reply::Stored);
     // After a flush and a restart, the object is only on disk.
     let client = node.connect_client(0);
@@ -111,7 +108,7 @@ fn listing_includes_a_write_that_waits_for_its_object() {
     }
     node.advance_time(Duration::from_secs(1));
     let node = node.restart();
-    let write = ShardRequest { rpc_id: 2, ..build_request(&node, &topology, build_write()) };
+    let write = ShardRequest { rpc_id: 2, ..build_request(&node, &topology, build_write(None)) };
     node.cores[0].on_core_message(CoreMessage::ShardRequest(write));
     let during_write = list_partition(&node, &topology);
     assert_eq!(during_write, list_partition(&node, &topology));
@@ -120,7 +117,7 @@ fn listing_includes_a_write_that_waits_for_its_object() {
 #[test]
 fn commit_that_has_waited_through_a_listing_of_the_registers_is_refused() {
     let node = TestNode::new(1);
-    let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    let topology = place_on_node();
     publish_topology(&node, &topology);
     let mut register = Register::default();
     (register.ballot, register.key) = (1, b"k".to_vec());
@@ -137,13 +134,8 @@ fn commit_that_has_waited_through_a_listing_of_the_registers_is_refused() {
 
 #[test]
 fn outdated_write_gets_a_hint_during_a_change_and_is_refused_after_it() {
-    let node = TestNode::new(1);
+    let (node, first, filling) = start_moving_node();
     let epoch = Epoch(2);
-    let first = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
-    let target = place_all_partitions(SUCCESSOR, epoch);
-    let filling =
-        first.apply(&Command::Begin { target, lost: [].into(), counts: [].into() }).unwrap();
-    publish_topology(&node, &filling);
     assert_eq!(write_key(&node, &filling), Reply::Stored);
     assert!(!node.has_hint_for(SUCCESSOR));
     assert_eq!(write_key(&node, &first), Reply::Stored);
@@ -158,29 +150,17 @@ fn outdated_write_gets_a_hint_during_a_change_and_is_refused_after_it() {
 /// The hint goes to another replica in place of its absent target, but this node is the only one.
 #[test]
 fn hint_that_is_rerouted_to_its_own_node_is_kept_and_backs_off() {
-    let config = build_config(1);
-    let me = config.node_id;
-    let nodes = [me, SUCCESSOR].map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
-    let table = PlacementTable::create(Epoch(1), config.partitions, 1, nodes.into()).unwrap();
-    let target = place_all_partitions(SUCCESSOR, Epoch(2));
-    let begin = Command::Begin { target, lost: [].into(), counts: [].into() };
+    let first = Topology::first(place_on_both(Epoch(1), 1));
     let absent = Command::Stale { node: SUCCESSOR, step: StaleStep::MarkAbsent(Cycle(0)) };
-    let topology = Topology::first(table).apply(&begin).unwrap().apply(&absent).unwrap();
+    let topology = begin_move(&first, SUCCESSOR).apply(&absent).unwrap();
     let node = TestNode::new(1).restart_with_topology(topology.clone());
 
     let is_leaving = |key: &Vec<u8>| {
-        topology.table().preference_list(topology.table().locate_key(key), 1) == [me]
+        topology.table().preference_list(topology.table().locate_key(key), 1) == [NODE]
     };
     let key = (0..100).map(|salt| node.find_key(0, salt)).find(is_leaving).unwrap();
-    let write = ClientWrite { value: Some(vec![1]), ..ClientWrite::default() };
-    let apply = Call::Apply {
-        write,
-        preface: Preface::default(),
-        durability: Durability::Durable,
-        hint_for: Some(SUCCESSOR),
-    };
-    let partition = node.map.partition_of(&key);
-    let request = ShardRequest { partition, key, ..build_request(&node, &topology, apply) };
+    let write = node.build_request(&key, build_write(Some(SUCCESSOR)));
+    let request = ShardRequest { topology: topology.version(), ..write };
     assert_eq!(node.send_shard_request(0, request).pop(), Some(Reply::Stored));
 
     node.cores[0].on_core_message(CoreMessage::ReplayHints { target: SUCCESSOR });
@@ -200,13 +180,7 @@ fn fallback_postpones_collection_only_if_it_serves_a_copy() {
     assert_eq!(send(read.clone()), [Reply::Copy(None)]);
     assert!(!node.take_disturbance());
 
-    let write = ClientWrite { value: Some(vec![1]), ..ClientWrite::default() };
-    send(Call::Apply {
-        preface: Preface::default(),
-        write,
-        durability: Durability::Durable,
-        hint_for: Some(SUCCESSOR),
-    });
+    send(build_write(Some(SUCCESSOR)));
     assert!(node.take_disturbance());
     assert!(matches!(send(read)[..], [Reply::Copy(Some(_))]));
     assert!(node.take_disturbance());
@@ -215,7 +189,7 @@ fn fallback_postpones_collection_only_if_it_serves_a_copy() {
 #[test]
 fn import_that_was_read_before_a_clearance_is_refused() {
     let node = TestNode::new(1);
-    let first = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    let first = place_on_node();
     let partner = Partner { name: "west".into(), addresses: "a:1".into(), floor: Cycle(0) };
     let paired = first.apply(&Command::Region(RegionCommand::Add(RegionId(1), partner))).unwrap();
     let clear = RegionCommand::Clear { before: Cycle(1), floors: [(RegionId(1), Cycle(9))].into() };
@@ -223,9 +197,7 @@ fn import_that_was_read_before_a_clearance_is_refused() {
     publish_topology(&node, &cleared);
     let send =
         |request| node.send_shard_request(0, build_request(&node, &cleared, request)).remove(0);
-    let Reply::Applied { write: AppliedWrite { object, .. }, .. } = send(build_write()) else {
-        panic!("no write")
-    };
+    let object = expect_object(send(build_write(None)));
     let import = |read_in: &Topology| {
         send(Call::Relay(RelayRequest::Import {
             object: object.clone(),
@@ -240,7 +212,7 @@ fn import_that_was_read_before_a_clearance_is_refused() {
 #[test]
 fn listing_sends_the_objects_that_the_new_replica_lacks() {
     let node = TestNode::new(1);
-    let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    let topology = place_on_node();
     assert_eq!(write_key(&node, &topology), Reply::Stored);
     let list = |until: &[u8], hashes: &[u64]| -> LeafKeysPage {
         let known =
@@ -263,13 +235,8 @@ fn listing_sends_the_objects_that_the_new_replica_lacks() {
 /// A hint would reach the successor only after it may have begun to serve reads.
 #[test]
 fn outdated_write_is_refused_once_the_successor_has_listed_the_partition() {
-    let node = TestNode::new(1);
+    let (node, first, filling) = start_moving_node();
     let epoch = Epoch(2);
-    let first = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
-    let target = place_all_partitions(SUCCESSOR, epoch);
-    let filling =
-        first.apply(&Command::Begin { target, lost: [].into(), counts: [].into() }).unwrap();
-    publish_topology(&node, &filling);
     list_partition(&node, &filling);
     let partitions = filling.list_unfilled(SUCCESSOR);
     let settling = filling.apply(&Command::Filled { epoch, node: SUCCESSOR, partitions }).unwrap();
@@ -297,12 +264,7 @@ fn build_reads(monotonic: bool) -> Vec<Call> {
 /// The coordinator would count a copy toward its write-back that the successor does not have.
 #[test]
 fn outdated_monotonic_read_is_refused_once_the_successor_has_listed_the_partition() {
-    let node = TestNode::new(1);
-    let first = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
-    let target = place_all_partitions(SUCCESSOR, Epoch(2));
-    let filling =
-        first.apply(&Command::Begin { target, lost: [].into(), counts: [].into() }).unwrap();
-    publish_topology(&node, &filling);
+    let (node, first, filling) = start_moving_node();
     let count_refusals = |known, monotonic| {
         let send = |read| node.send_shard_request(0, build_request(&node, known, read));
         let responses = build_reads(monotonic).into_iter().flat_map(send);

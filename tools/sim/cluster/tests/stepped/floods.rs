@@ -7,6 +7,7 @@ use coronet_net::codec::{PutBody, Request};
 use coronet_server::node::Operation;
 
 use crate::stepped::support::{Conn, TestNode, build_config};
+use crate::support::build_put;
 
 const LATENCY: Duration = Duration::from_millis(160);
 
@@ -14,15 +15,9 @@ const LATENCY: Duration = Duration::from_millis(160);
 fn connection_rests_only_while_it_is_refused_in_a_flood() {
     let node = TestNode::new(2);
     let (writer, reader) = (node.connect_client(0), node.connect_client(0));
-    let measure_rest = |conn: &Conn<'_>| conn.core().shard().unwrap().measure_rest(conn.id);
+    let measure_rest = |conn: &Conn<'_>| conn.shard().measure_rest(conn.id);
     let key = &node.find_key(1, 0);
-    let count_refusals = |count| {
-        for _ in 0..count {
-            let header = RequestHeader { deadline_us: 200_000, ..writer.header() };
-            writer.send(&header, &Request::Put(PutBody { key, context: &[], value: b"v" }));
-        }
-        writer.take_replies().len()
-    };
+    let count_refusals = |count| send_requests(&writer, &build_put(key, b"v"), count);
     node.tick_after(Duration::from_secs(6));
     assert_eq!(count_refusals(1), 0);
     node.advance_time(LATENCY);
@@ -65,7 +60,7 @@ fn start_flood(node: &TestNode, request: &Request<'_>, latency: Duration) {
 
 /// Returns the rest after the batch, in milliseconds.
 fn charge_batch(conn: &Conn<'_>, time: Duration, resting: usize) -> u128 {
-    let shard = conn.core().shard().unwrap();
+    let shard = conn.shard();
     let debt = shard.charge_batch(conn.id, time, resting);
     let rest = shard.measure_rest(conn.id).unwrap();
     assert!(debt == rest || (debt < rest && rest <= Duration::from_millis(20)), "{debt:?}");
@@ -112,18 +107,14 @@ fn served_requests_lengthen_no_rest_and_refused_uploads_at_most_to_400_ms() {
     assert_eq!(charge_batch(&mixed, Duration::from_millis(4), 1), 32);
 
     for conn in &uploaders {
-        let mut frame = Vec::new();
-        put(&[7; 60_000]).encode(&conn.header(), None, &mut frame);
-        conn.send_bytes(&frame[..1000]);
+        conn.send_bytes(&conn.encode(&put(&[7; 60_000]), 1)[..1000]);
     }
     assert_eq!(charge_batch(&uploaders[4], Duration::from_secs(1), 1), 400);
 }
 
 #[test]
 fn read_asks_further_replicas_later_in_a_flood() {
-    let mut config = build_config(2);
-    config.replicas = 3;
-    let node = TestNode::with(config);
+    let node = TestNode::configured(2, |config| config.replicas = 3);
     let conn = node.connect_client(0);
     let (local, remote) = (&node.find_key(0, 0), &node.find_key(1, 0));
     let send_read = |key, deadline_us| {

@@ -2,35 +2,24 @@
 
 use std::time::Duration;
 
-use crate::stepped::support::{TestNode, build_config};
-use coronet_net::codec::{PutBody, Request};
+use crate::stepped::support::{
+    OTHER_NODE, TestNode, build_apply, build_config, expect_object, place_on_both,
+};
+use crate::support::build_put;
 use coronet_net::{Quorum, RequestHeader};
 use coronet_probe::Promotion;
 use coronet_ring::region::message::RelayRequest;
-use coronet_ring::rpc::{
-    AppliedWrite, Call, ClientWrite, Durability, Preface, ReplicaError, Reply,
-};
-use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
+use coronet_ring::rpc::{Call, ClientWrite, ReplicaError, Reply};
+use coronet_ring::{Epoch, NodeId, Topology};
 use coronet_server::node::{CoreMessage, ShardRequest};
 
 fn send_request(node: &TestNode, n: u32, request: Call) -> Vec<Reply> {
-    let key = n.to_le_bytes().to_vec();
-    let request = ShardRequest {
-        topology: 1,
-        cycle: Cycle(0),
-        rpc_id: 1,
-        keyspace: KeyspaceId::DEFAULT,
-        partition: node.map.partition_of(&key),
-        key,
-        deadline: None,
-        request,
-    };
+    let request = ShardRequest { topology: 1, ..node.build_request(&n.to_le_bytes(), request) };
     node.send_shard_request(0, request)
 }
 
 fn build_write(hint_for: Option<NodeId>) -> Call {
-    let write = ClientWrite { value: Some(vec![0; 1000]), ..ClientWrite::default() };
-    Call::Apply { write, preface: Preface::default(), durability: Durability::Durable, hint_for }
+    build_apply(ClientWrite { value: Some(vec![0; 1000]), ..ClientWrite::default() }, hint_for)
 }
 
 /// Returns whether the node has stored 1000 bytes in place of `target`.
@@ -44,14 +33,12 @@ fn try_write_as_fallback(node: &TestNode, n: u32, target: NodeId) -> bool {
 
 #[test]
 fn fallback_at_the_limit_refuses_writes_for_that_target() {
-    let mut config = build_config(1);
-    config.max_hint_bytes = 5000;
-    let node = TestNode::with(config);
+    let node = TestNode::configured(1, |config| config.max_hint_bytes = 5000);
     // With N = 1, this node is not a replica of two thirds of the keys.
     node.pretend_replicas();
-    let refused = (0..30).find(|n| !try_write_as_fallback(&node, *n, NodeId(101))).unwrap();
+    let refused = (0..30).find(|n| !try_write_as_fallback(&node, *n, OTHER_NODE)).unwrap();
     assert!(refused >= 4);
-    let stats = node.cores[0].shard().unwrap().stats().node;
+    let stats = node.shard().stats().node;
     assert_eq!(stats.fallback_writes_refused, 1);
     assert_eq!(stats.hint_overflows, 0);
     assert!(try_write_as_fallback(&node, refused, NodeId(102)));
@@ -60,7 +47,7 @@ fn fallback_at_the_limit_refuses_writes_for_that_target() {
     node.pretend_replicas();
     node.cores[0].on_core_message(CoreMessage::Ping);
     node.advance_time(Duration::from_millis(100));
-    assert!(!try_write_as_fallback(&node, refused, NodeId(101)));
+    assert!(!try_write_as_fallback(&node, refused, OTHER_NODE));
 }
 
 #[test]
@@ -71,15 +58,12 @@ fn hints_of_a_relay_become_partition_hints_at_the_limit() {
     let node = TestNode::with(config);
     node.pretend_replicas();
     for n in 0..30 {
-        let written = send_request(&node, n, build_write(None)).remove(0);
-        let Reply::Applied { write: AppliedWrite { object, .. }, .. } = written else {
-            panic!("{written:?}")
-        };
-        let hint_for = Some(NodeId(101));
+        let object = expect_object(send_request(&node, n, build_write(None)).remove(0));
+        let hint_for = Some(OTHER_NODE);
         let import = RelayRequest::Import { object, regions_version: 0, hint_for };
         assert_eq!(send_request(&node, n, Call::Relay(import)), [Reply::Stored]);
     }
-    let overflows = node.cores[0].shard().unwrap().stats().node.hint_overflows;
+    let overflows = node.shard().stats().node.hint_overflows;
     assert!((20..30).contains(&overflows), "{overflows} of 30 hints were replaced");
 }
 
@@ -88,9 +72,7 @@ fn start_with_unreachable_replica() -> TestNode {
     config.replicas = 2;
     config.limits.max_value_bytes = 8 << 20;
     config.engine = coronet_lsm::Options { reserve_segments: 0, ..Default::default() };
-    let nodes =
-        [config.node_id, NodeId(101)].map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
-    let table = PlacementTable::create(Epoch(2), config.partitions, 2, nodes.into()).unwrap();
+    let table = place_on_both(Epoch(2), 2);
     let node = TestNode::with(config).restart_with_topology(Topology::first(table));
     node.settle_and_tick();
     node
@@ -102,14 +84,14 @@ fn large_hints_wait_while_32_mib_of_them_are_not_stored() {
     let (conn, value) = (node.connect_client(0), &vec![7; 6 << 20]);
     for key in 0..7 {
         let header = RequestHeader { w: Quorum(1), ..conn.header() };
-        conn.send(&header, &Request::Put(PutBody { key: &[key], context: b"", value }));
+        conn.send(&header, &build_put(&[key], value));
     }
     node.deliver_messages();
     assert_eq!(node.refuse_hints(), 6);
     node.settle_and_tick();
     assert_eq!(node.cores[0].in_flight(), 0);
     // Five of the seven fit the buffer of refused hints, and none is dropped.
-    assert_eq!(node.cores[0].shard().unwrap().stats().node.hint_overflows, 2);
+    assert_eq!(node.shard().stats().node.hint_overflows, 2);
 }
 
 #[test]
@@ -118,7 +100,7 @@ fn stopping_node_waits_until_a_refused_hint_is_stored() {
         let node = start_with_unreachable_replica();
         let conn = node.connect_client(0);
         let header = RequestHeader { w: Quorum(1), ..conn.header() };
-        conn.send(&header, &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
+        conn.send(&header, &build_put(b"k", b"v"));
         node.deliver_messages();
         assert_eq!(node.refuse_hints(), 1);
         node.settle();
@@ -126,6 +108,6 @@ fn stopping_node_waits_until_a_refused_hint_is_stored() {
         assert_eq!(node.cores[0].in_flight(), 1);
         node.settle_and_tick();
         assert_eq!(node.cores[0].in_flight(), 0);
-        assert!(node.has_hint_for(NodeId(101)));
+        assert!(node.has_hint_for(OTHER_NODE));
     });
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use coronet_net::codec::{PutBody, Request};
-use coronet_net::{ErrorCode, RequestHeader, Status};
+use coronet_net::{RequestHeader, Status};
 
 use crate::stepped::support::{Conn, TestNode, build_config};
+use crate::support::BUSY;
 
-const BUSY: Status = Status::Error(ErrorCode::Busy);
 const DEADLINE_US: u32 = 8_000_000;
 const OVERDUE_TIME: Duration = Duration::from_secs(1);
 const VALUE: &[u8] = &[7; 40_000];
@@ -30,9 +30,9 @@ fn encode(conn: &Conn<'_>, requests: &[(Request<'_>, u32)]) -> Vec<u8> {
 }
 
 fn take_statuses(conn: &Conn<'_>) -> Vec<Status> {
-    let replies = [conn.take_replies(), conn.take_replies()].concat();
+    let statuses = [conn.take_statuses(), conn.take_statuses()].concat();
     conn.core().on_output_sent(conn.id);
-    replies.iter().map(|reply| reply.status()).collect()
+    statuses
 }
 
 fn wait(node: &TestNode, conn: &Conn<'_>, time: Duration) -> Vec<Status> {
@@ -129,7 +129,7 @@ fn reads_behind_a_full_output_are_busy_also_if_they_were_read_ahead() {
         conn.put(b"k", VALUE);
         for _ in 0..5 {
             conn.send_bytes(&encode(&conn, &[(Request::Get { key: b"k" }, DEADLINE_US / 2)]));
-            assert!(!is_read_ahead || conn.core().shard().unwrap().admit_read_ahead(conn.id));
+            assert!(!is_read_ahead || conn.shard().admit_read_ahead(conn.id));
         }
         assert_eq!(
             wait(&node, &conn, OVERDUE_TIME / 2),

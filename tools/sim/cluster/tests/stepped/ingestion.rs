@@ -10,7 +10,7 @@ use coronet_ring::{Actor, Cycle, Dot, Hlc, KeyspaceId, ObjectRef, PartitionId, k
 use coronet_server::node::{CopiedPage, CoreMessage, ShardRequest};
 use coronet_sim::Faults;
 
-use crate::stepped::support::TestNode;
+use crate::stepped::support::{TestNode, build_partition_request};
 
 const PARTITION: PartitionId = PartitionId(0);
 
@@ -46,16 +46,7 @@ pub fn send_page(
 }
 
 fn build_request(key: u8, request: Call) -> ShardRequest {
-    ShardRequest {
-        rpc_id: 1,
-        keyspace: KeyspaceId::DEFAULT,
-        partition: PARTITION,
-        key: vec![key],
-        deadline: None,
-        topology: u64::MAX,
-        cycle: Cycle(0),
-        request,
-    }
+    ShardRequest { key: vec![key], ..build_partition_request(request) }
 }
 
 pub fn send_request(node: &TestNode, key: u8, request: Call) -> Reply {

@@ -5,13 +5,13 @@ use std::time::Duration;
 use crate::stepped::support::{Conn, Received, TestNode, decode_context, decode_values};
 use coronet_net::codec::{
     KeyListBuf, KeyspaceAction, KeyspaceInfo, KeyspaceReply, KeyspaceRequest, ListBody, ListPage,
-    Request, Settings, StatsReply,
+    Request, Settings,
 };
 use coronet_net::{ErrorCode, RequestHeader, Status};
 use coronet_ring::KeyspaceId;
+use coronet_server::node::BlindWrites;
 
 fn send_keyspace_request(
-    node: &TestNode,
     conn: &Conn<'_>,
     action: KeyspaceAction,
     name: &str,
@@ -21,7 +21,7 @@ fn send_keyspace_request(
     let settings = Settings::encode(settings.iter().copied(), &mut buffer);
     let request = Request::Keyspace(KeyspaceRequest { action, name, settings });
     conn.send(&conn.header(), &request);
-    node.settle_and_tick();
+    conn.node.settle_and_tick();
     let reply = conn.take_replies().pop().expect("a reply");
     match reply.status() {
         Status::Error(code) => Err(code),
@@ -31,7 +31,7 @@ fn send_keyspace_request(
 
 fn create_keyspace(node: &TestNode, name: &str, settings: &[(&str, &str)]) {
     let conn = node.connect_client(0);
-    let made = send_keyspace_request(node, &conn, KeyspaceAction::Create, name, settings).unwrap();
+    let made = send_keyspace_request(&conn, KeyspaceAction::Create, name, settings).unwrap();
     assert_eq!(made.len(), 1);
     assert_eq!(made[0].name.as_str(), name);
 }
@@ -43,6 +43,11 @@ fn send_request(conn: &Conn<'_>, keyspace: &str, request: &Request<'_>) -> Recei
 
 fn put_value(conn: &Conn<'_>, keyspace: &str, key: &[u8], value: &[u8]) -> Received {
     put_with_context(conn, keyspace, key, value, b"")
+}
+
+#[track_caller]
+fn store_value(conn: &Conn<'_>, keyspace: &str, key: &[u8], value: &[u8]) {
+    assert_eq!(put_value(conn, keyspace, key, value).status(), Status::Ok);
 }
 
 fn put_with_context(
@@ -99,7 +104,7 @@ fn keyspaces_have_separate_keys() {
     for core in 0..2 {
         for keyspace in keyspaces {
             let key = node.find_key(core, 1);
-            assert_eq!(put_value(&conn, keyspace, &key, keyspace.as_bytes()).status(), Status::Ok);
+            store_value(&conn, keyspace, &key, keyspace.as_bytes());
         }
     }
     for core in 0..2 {
@@ -108,7 +113,7 @@ fn keyspaces_have_separate_keys() {
             assert_eq!(decode_values(&reply), [keyspace.as_bytes()]);
         }
     }
-    assert_eq!(put_value(&conn, "carts", b"only here", b"v").status(), Status::Ok);
+    store_value(&conn, "carts", b"only here", b"v");
     assert_eq!(get_value(&conn, "users", b"only here").status(), Status::NotFound);
     assert_eq!(list_keys(&conn, "carts").len(), 3);
     assert_eq!(list_keys(&conn, "users").len(), 2);
@@ -155,11 +160,11 @@ fn restart_preserves_keyspaces_and_their_data() {
     node.settle_and_tick();
     let conn = node.connect_client(0);
     assert_eq!(decode_values(&get_value(&conn, "lasting", b"k")), [b"v"]);
-    let listed = send_keyspace_request(&node, &conn, KeyspaceAction::List, "", &[]).unwrap();
+    let listed = send_keyspace_request(&conn, KeyspaceAction::List, "", &[]).unwrap();
     let names: Vec<_> = listed.iter().map(|keyspace| keyspace.name.as_str()).collect();
     assert_eq!(names, ["default", "lasting"]);
     assert!(listed[1].settings.contains(&("ttl".to_owned(), "365d".to_owned())));
-    let again = send_keyspace_request(&node, &conn, KeyspaceAction::Create, "lasting", &[]);
+    let again = send_keyspace_request(&conn, KeyspaceAction::Create, "lasting", &[]);
     assert_eq!(again, Err(ErrorCode::InvalidArgument), "with other settings");
     create_keyspace(&node, "lasting", &[("conflicts", "lww"), ("ttl", "365d")]);
 }
@@ -168,27 +173,21 @@ fn restart_preserves_keyspaces_and_their_data() {
 fn invalid_keyspace_settings_are_refused() {
     let node = TestNode::new(1);
     let conn = node.connect_client(0);
-    let try_create = |name, settings: &[_]| {
-        send_keyspace_request(&node, &conn, KeyspaceAction::Create, name, settings)
-    };
+    let try_create =
+        |name, settings: &[_]| send_keyspace_request(&conn, KeyspaceAction::Create, name, settings);
     assert_eq!(try_create("three", &[("n", "3")]), Err(ErrorCode::InvalidArgument));
     assert_eq!(try_create("", &[]), Err(ErrorCode::InvalidArgument));
     assert_eq!(try_create("x", &[("compaction", "best")]), Err(ErrorCode::InvalidArgument));
     assert_eq!(try_create("x", &[("filter_prefix", "257")]), Err(ErrorCode::InvalidArgument));
     assert_eq!(try_create("x", &[("color", "red")]), Err(ErrorCode::InvalidArgument));
-    let altered = send_keyspace_request(&node, &conn, KeyspaceAction::Alter, "x", &[("r", "1")]);
+    let altered = send_keyspace_request(&conn, KeyspaceAction::Alter, "x", &[("r", "1")]);
     assert_eq!(altered, Err(ErrorCode::UnknownKeyspace));
-    assert_eq!(
-        send_keyspace_request(&node, &conn, KeyspaceAction::List, "", &[]).unwrap().len(),
-        1
-    );
+    assert_eq!(send_keyspace_request(&conn, KeyspaceAction::List, "", &[]).unwrap().len(), 1);
 }
 
 #[test]
 fn last_write_wins_returns_one_sibling() {
-    let mut config = crate::stepped::support::build_config(1);
-    config.live.blind_writes = coronet_server::node::BlindWrites::Siblings;
-    let node = TestNode::with(config);
+    let node = TestNode::configured(1, |config| config.live.blind_writes = BlindWrites::Siblings);
     let conn = node.connect_client(0);
     create_keyspace(&node, "latest", &[("conflicts", "lww")]);
     for keyspace in ["default", "latest"] {
@@ -201,9 +200,8 @@ fn last_write_wins_returns_one_sibling() {
 
 /// A counter of a keyspace, summed over all cores.
 fn read_counter(conn: &Conn<'_>, keyspace: &str, name: &str) -> u64 {
-    let stats = conn.call(&Request::Stats);
     let name = format!("keyspace.{}.{name}", KeyspaceId::of(keyspace).0);
-    StatsReply::decode(&stats.body).unwrap().get(&name).expect("the counter is there")
+    conn.fetch_stats().get(&name).expect("the counter is there")
 }
 
 #[test]
@@ -216,10 +214,7 @@ fn listings_skip_sstables_by_prefix_filter() {
     for n in 0..4 {
         for user in (0..80).step_by(2) {
             for keyspace in ["users", "plain"] {
-                assert_eq!(
-                    put_value(&conn, keyspace, &key(user, n), &[7; 900]).status(),
-                    Status::Ok
-                );
+                store_value(&conn, keyspace, &key(user, n), &[7; 900]);
             }
         }
         node.settle_and_tick();
@@ -244,11 +239,11 @@ fn listings_skip_sstables_by_prefix_filter() {
 
     // Existing SSTables retain their filters.
     let off = [("filter_prefix", "")];
-    let now = send_keyspace_request(&node, &conn, KeyspaceAction::Alter, "users", &off).unwrap();
+    let now = send_keyspace_request(&conn, KeyspaceAction::Alter, "users", &off).unwrap();
     assert!(now[0].settings.iter().all(|(name, _)| name != "filter_prefix"));
     check("users", 3);
     let on = [("filter_prefix", "3")];
-    let now = send_keyspace_request(&node, &conn, KeyspaceAction::Alter, "users", &on).unwrap();
+    let now = send_keyspace_request(&conn, KeyspaceAction::Alter, "users", &on).unwrap();
     assert!(now[0].settings.contains(&("filter_prefix".into(), "3".into())));
     check("users", 3);
 }
@@ -264,13 +259,12 @@ fn compaction_policy_changes_under_writes() {
             let policy = policies[round % policies.len()];
             let settings = [("compaction", policy)];
             let now =
-                send_keyspace_request(&node, &conn, KeyspaceAction::Alter, keyspace, &settings)
-                    .unwrap();
+                send_keyspace_request(&conn, KeyspaceAction::Alter, keyspace, &settings).unwrap();
             let pair = ("compaction".to_owned(), policy.to_owned());
             assert!(now[0].settings.contains(&pair));
             for n in 0..60_u8 {
                 let value = [round as u8; 900];
-                assert_eq!(put_value(&conn, keyspace, &[n], &value).status(), Status::Ok);
+                store_value(&conn, keyspace, &[n], &value);
             }
         }
     }
@@ -282,7 +276,7 @@ fn compaction_policy_changes_under_writes() {
     let node = node.restart();
     node.settle_and_tick();
     let conn = node.connect_client(0);
-    let listed = send_keyspace_request(&node, &conn, KeyspaceAction::List, "busy", &[]).unwrap();
+    let listed = send_keyspace_request(&conn, KeyspaceAction::List, "busy", &[]).unwrap();
     assert!(listed[0].settings.contains(&("compaction".into(), "leveled(fanout=4)".into())));
     assert_eq!(decode_values(&get_value(&conn, "busy", &[3])), [[5_u8; 900]]);
 }

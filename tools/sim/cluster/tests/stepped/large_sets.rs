@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{MutateReply, PutBody, Request};
-use coronet_net::{ErrorCode, Mutation, Op, RequestHeader, Status};
+use coronet_net::{Mutation, Op, RequestHeader, Status};
 use coronet_probe::{Bug, Watch};
 use coronet_ring::Expiry;
 
-use crate::stepped::support::{Conn, TestNode, build_config, decode_context, decode_values};
+use crate::stepped::support::{Conn, TestNode, decode_context, decode_values};
+use crate::support::BUSY;
 
 const KEY: &[u8] = b"set";
 
 fn start_node() -> TestNode {
-    let mut config = build_config(1);
-    config.limits.max_value_bytes = 64 << 10;
-    TestNode::with(config)
+    TestNode::configured(1, |config| config.limits.max_value_bytes = 64 << 10)
 }
 
 fn encode(conn: &Conn<'_>, mutation: &Mutation, expiry: Option<Expiry>, into: &mut Vec<u8>) {
@@ -63,7 +62,7 @@ fn mutations_retain_their_order_and_their_own_results() {
 fn other_client_is_served_before_the_mutations_that_have_arrived_earlier() {
     let node = start_node();
     let (conn, other) = (create_set(&node, None), node.connect_client(0));
-    let count_writes = || conn.core().shard().unwrap().stats().engine.writes;
+    let count_writes = || conn.shard().stats().engine.writes;
     let before = count_writes();
     send_all(&conn, &Vec::from_iter((0..300).map(|it| Mutation::add_members([it.to_string()]))));
     other.send(&RequestHeader { op: Op::Ping, ..other.header() }, &Request::Ping(&[]));
@@ -110,5 +109,5 @@ fn removal_that_has_become_late_in_the_node_is_busy_instead_of_too_old() {
     assert_eq!(collect_results(&node, &other), [Some(1)]);
     conn.send_bytes(&frame[1..]);
     node.settle();
-    assert_eq!(conn.take_replies()[0].status(), Status::Error(ErrorCode::Busy));
+    assert_eq!(conn.take_replies()[0].status(), BUSY);
 }

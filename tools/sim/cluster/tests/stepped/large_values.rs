@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::{Hello, PutBody, Request};
+use coronet_net::codec::{Hello, Request};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{ErrorCode, Status};
 use coronet_ring::CoreId;
 use coronet_server::node::ConnKind;
 
 use crate::stepped::support::{Conn, TestNode, build_config};
+use crate::support::{BUSY, build_put};
 
-const BUSY: Status = Status::Error(ErrorCode::Busy);
 const VALUE_BYTES: usize = 60_000;
 /// So many values fit the buffers.
 const ROOM: usize = 4;
@@ -23,10 +23,7 @@ fn start_node(cores: u16) -> TestNode {
 }
 
 fn encode_put(conn: &Conn<'_>, key: &[u8]) -> Vec<u8> {
-    let mut frame = Vec::new();
-    let put = PutBody { key, context: &[], value: &vec![7; VALUE_BYTES] };
-    Request::Put(put).encode(&conn.header(), None, &mut frame);
-    frame
+    conn.encode(&build_put(key, &vec![7; VALUE_BYTES]), 1)
 }
 
 /// Each client sends all but the last byte of a PUT, which is returned.
@@ -43,13 +40,21 @@ fn start_uploads(node: &TestNode, count: usize) -> Vec<(Conn<'_>, u8)> {
 
 fn take_statuses(node: &TestNode, conn: &Conn<'_>) -> Vec<Status> {
     node.settle();
-    let statuses = conn.take_replies().iter().map(|reply| reply.status()).collect();
+    let statuses = conn.take_statuses();
     conn.core().on_output_sent(conn.id);
     statuses
 }
 
+#[track_caller]
+fn finish_uploads(node: &TestNode, uploads: Vec<(Conn<'_>, u8)>, expected: Status) {
+    for (conn, last) in uploads {
+        conn.send_bytes(&[last]);
+        assert_eq!(take_statuses(node, &conn), [expected]);
+    }
+}
+
 fn count_evictions(node: &TestNode) -> u64 {
-    node.cores[0].shard().unwrap().stats().node.connections_evicted
+    node.shard().stats().node.connections_evicted
 }
 
 #[test]
@@ -76,8 +81,8 @@ fn damaged_upload_is_not_refused_under_its_id() {
 /// Replaces the bytes that the node ignores, as the shell does. Returns their number.
 fn send_with_zeros(conn: &Conn<'_>, bytes: &[u8], piece_bytes: usize) -> usize {
     let send = |piece: &[u8]| {
-        let ignored = conn.core().shard().unwrap().count_ignored_bytes(conn.id).min(piece.len());
-        assert!(ignored == 0 || conn.core().shard().unwrap().measure_rest(conn.id).is_some());
+        let ignored = conn.shard().count_ignored_bytes(conn.id).min(piece.len());
+        assert!(ignored == 0 || conn.shard().measure_rest(conn.id).is_some());
         conn.send_bytes(&[&vec![0; ignored], &piece[ignored..]].concat());
         ignored
     };
@@ -113,10 +118,7 @@ fn stalled_uploads_give_way_and_are_busy() {
     let node = start_node(1);
     let stalled = start_uploads(&node, ROOM);
     node.tick_after(Duration::from_secs(1));
-    for (conn, last) in start_uploads(&node, ROOM) {
-        conn.send_bytes(&[last]);
-        assert_eq!(take_statuses(&node, &conn), [Status::Ok]);
-    }
+    finish_uploads(&node, start_uploads(&node, ROOM), Status::Ok);
     for (conn, last) in stalled {
         conn.send_bytes(&[last]);
         assert_eq!(take_statuses(&node, &conn), [BUSY]);
@@ -152,20 +154,17 @@ fn uploads_that_wait_for_the_node_do_not_give_way() {
     let node = start_node(1);
     let uploads = start_uploads(&node, ROOM);
     node.advance_time(Duration::from_millis(900));
-    uploads.iter().for_each(|(conn, _)| conn.core().shard().unwrap().on_input_delayed(conn.id));
+    uploads.iter().for_each(|(conn, _)| conn.shard().on_input_delayed(conn.id));
     node.tick_after(Duration::from_millis(900));
     start_uploads(&node, ROOM);
-    for (conn, last) in uploads {
-        conn.send_bytes(&[last]);
-        assert_eq!(take_statuses(&node, &conn), [Status::Ok]);
-    }
+    finish_uploads(&node, uploads, Status::Ok);
 }
 
 #[test]
 fn pipeline_that_waits_for_the_node_is_neither_stalled_nor_evicted() {
     let node = start_node(2);
     let conn = node.connect_client(0);
-    let shard = conn.core().shard().unwrap();
+    let shard = conn.shard();
     assert_eq!((shard.measure_rest(conn.id), shard.is_paused(conn.id)), (None, false));
     (0..10).for_each(|salt| conn.send_bytes(&encode_put(&conn, &node.find_key(1, salt))));
     assert_eq!(shard.measure_rest(conn.id), Some(Duration::ZERO));
@@ -243,11 +242,7 @@ fn pipeline_of_large_reads_from_memory_waits_for_its_replies_instead_of_being_ev
     let node = start_node(1);
     let conn = node.connect_client(0);
     conn.put(b"k", &vec![7; VALUE_BYTES]);
-    let mut frames = Vec::new();
-    for _ in 0..10 {
-        Request::Get { key: b"k" }.encode(&conn.header(), None, &mut frames);
-    }
-    conn.send_bytes(&frames);
+    conn.send_bytes(&conn.encode(&Request::Get { key: b"k" }, 10));
     assert_eq!(count_evictions(&node), 0);
     let statuses = Vec::from_iter((0..10).flat_map(|_| take_statuses(&node, &conn)));
     assert!(statuses.iter().all(|it| [Status::Ok, BUSY].contains(it)), "{statuses:?}");
@@ -259,7 +254,7 @@ fn pipeline_of_large_reads_from_memory_waits_for_its_replies_instead_of_being_ev
 fn writes_that_wait_for_their_key_are_bounded() {
     let node = start_node(1);
     let members = Vec::from_iter((0..1000).map(|it| it.to_string())).join(" ");
-    let redis = node.connect_as(0, ConnKind::FrontEnd(FrontEndProtocol::Resp));
+    let redis = node.connect_redis(0);
     let clients = Vec::from_iter((0..20).map(|_| node.connect_client(0)));
     for key in ["a", "b"] {
         assert_eq!(redis.exchange_text(format!("SADD {key} {members}\r\n")), ":1000\r\n");
@@ -274,9 +269,7 @@ fn writes_that_wait_for_their_key_are_bounded() {
 
 #[test]
 fn writes_are_busy_while_64_mib_wait_for_the_core_of_their_keys() {
-    let mut config = build_config(2);
-    config.limits.max_value_bytes = 60 << 10;
-    let node = TestNode::with(config);
+    let node = TestNode::configured(2, |config| config.limits.max_value_bytes = 60 << 10);
     let clients = [0, 0].map(|core| node.connect_client(core));
     let frame = encode_put(&clients[0], &node.find_key(1, 0));
     (0..1200).for_each(|at| clients[at % 2].send_bytes(&frame));
@@ -309,12 +302,9 @@ fn upload_that_stalls_again_after_a_delay_is_busy_and_not_evicted() {
     let node = start_node(1);
     let stalled = start_uploads(&node, ROOM);
     node.tick_after(Duration::from_secs(1));
-    stalled.iter().for_each(|(conn, _)| conn.core().shard().unwrap().on_input_delayed(conn.id));
+    stalled.iter().for_each(|(conn, _)| conn.shard().on_input_delayed(conn.id));
     node.tick_after(Duration::from_secs(1));
     start_uploads(&node, ROOM);
     assert_eq!(count_evictions(&node), 0);
-    for (conn, last) in stalled {
-        conn.send_bytes(&[last]);
-        assert_eq!(take_statuses(&node, &conn), [BUSY]);
-    }
+    finish_uploads(&node, stalled, BUSY);
 }

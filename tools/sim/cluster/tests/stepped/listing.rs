@@ -2,19 +2,16 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::{ListBody, ListPage, Request, StatsReply};
+use coronet_net::codec::{ListBody, ListPage, Request};
 use coronet_probe::Bug;
 use coronet_ring::rpc::listing::{Chunk, ChunkLimit};
 use coronet_ring::rpc::{Call, Reply};
-use coronet_ring::topology::Command;
-use coronet_ring::{Cycle, Epoch, Horizon, KeyspaceId, PartitionId, Topology};
-use coronet_server::node::{
-    CollectionTask, ControlMessage, CoreMessage, ShardConfig, ShardRequest,
-};
+use coronet_ring::{Epoch, Horizon, Topology};
+use coronet_server::node::{CollectionTask, ControlMessage, CoreMessage, ShardConfig};
 
-use crate::stepped::fence::{SUCCESSOR, place_all_partitions, publish_topology};
+use crate::stepped::fence::{SUCCESSOR, begin_move, place_all_partitions, publish_topology};
 use crate::stepped::records::assert_only_bug_breaks;
-use crate::stepped::support::{TestNode, build_config};
+use crate::stepped::support::{NODE, TestNode, build_config, build_partition_request};
 
 const WHOLE_CORE: ChunkLimit = ChunkLimit { keys: 1000, lookahead: 1000 };
 
@@ -26,16 +23,7 @@ fn put_keys(node: &TestNode, count: usize) {
 }
 
 fn request_chunk(node: &TestNode, limit: ChunkLimit) -> Chunk {
-    let request = ShardRequest {
-        rpc_id: 1,
-        keyspace: KeyspaceId::DEFAULT,
-        partition: PartitionId(0),
-        key: Vec::new(),
-        deadline: None,
-        topology: u64::MAX,
-        cycle: Cycle(0),
-        request: Call::List { prefix: b"k".to_vec(), after: None, limit },
-    };
+    let request = build_partition_request(Call::List { prefix: b"k".to_vec(), after: None, limit });
     let Reply::Keys(chunk) = node.send_shard_request(0, request).remove(0) else {
         panic!("no keys")
     };
@@ -51,10 +39,7 @@ fn empty_partitions_need_no_scan() {
     let node = TestNode::with(ShardConfig { partitions: 1024, ..build_config(1) });
     put_keys(&node, 3);
     let conn = node.connect_client(0);
-    let count_scans = || {
-        let stats = StatsReply::decode(&conn.call(&Request::Stats).body).unwrap();
-        stats.get("keyspace.0.scans").unwrap()
-    };
+    let count_scans = || conn.fetch_stats().get("keyspace.0.scans").unwrap();
     let before = count_scans();
     let list = ListBody { page_limit: 10, credit: 1, prefix: b"k", cursor: b"" };
     let reply = conn.call(&Request::List(list));
@@ -106,8 +91,6 @@ fn lookahead_leaves_out_incomplete_partitions() {
 fn lookahead_leaves_out_partitions_that_the_node_has_yet_to_fetch() {
     let node = TestNode::new(1);
     let first = Topology::first(place_all_partitions(SUCCESSOR, Epoch(1)));
-    let target = place_all_partitions(node.config.node_id, Epoch(2));
-    let begin = Command::Begin { target, lost: [].into(), counts: [].into() };
-    publish_topology(&node, &first.apply(&begin).unwrap());
+    publish_topology(&node, &begin_move(&first, NODE));
     assert_eq!(request_chunk(&node, WHOLE_CORE).ahead, []);
 }

@@ -9,7 +9,6 @@ use coronet_ring::causality::object::hash_head;
 use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::leaves::Contribution;
 use coronet_ring::rpc::{Call, Durability, ReplicaError, Reply};
-use coronet_ring::topology::Command;
 use coronet_ring::{
     Actor, Cycle, Dot, Epoch, Hlc, KeyspaceId, ObjectRef, PartitionId, PlacedNode, PlacementTable,
     Topology, key_hash,
@@ -17,15 +16,17 @@ use coronet_ring::{
 use coronet_server::node::{ControlMessage, CoreMessage, ShardConfig};
 use coronet_sim::Rng;
 
-use crate::stepped::fence::{SUCCESSOR, list_partition, place_all_partitions, publish_topology};
+use crate::stepped::fence::{
+    SUCCESSOR, begin_move, list_partition, place_on_node, publish_topology,
+};
 use crate::stepped::ingestion::{
     build_copies, build_object, count_siblings, send_page, send_request,
 };
-use crate::stepped::support::{TestNode, build_config};
+use crate::stepped::support::{NODE, TestNode, build_config};
 
 fn start_node() -> (TestNode, Topology) {
     let node = TestNode::new(1);
-    let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    let topology = place_on_node();
     publish_topology(&node, &topology);
     (node, topology)
 }
@@ -33,14 +34,14 @@ fn start_node() -> (TestNode, Topology) {
 /// A node keeps summaries from the first tick at which it has replicas.
 fn start_node_with_summaries() -> (TestNode, Topology) {
     let node = TestNode::with(ShardConfig { replicas: 3, ..build_config(1) });
-    let nodes = [build_config(1).node_id, SUCCESSOR];
-    let nodes = nodes.map(|id| PlacedNode { id, rack: format!("rack {id}"), weight: 1 });
+    let nodes =
+        [NODE, SUCCESSOR].map(|id| PlacedNode { id, rack: format!("rack {id}"), weight: 1 });
     let table = PlacementTable::create(Epoch(1), build_config(1).partitions, 2, nodes.into());
     let replicated = Topology::first(table.unwrap());
     publish_topology(&node, &replicated);
     node.tick_after(Duration::from_millis(50));
     node.settle();
-    let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    let topology = place_on_node();
     publish_topology(&node, &topology);
     (node, topology)
 }
@@ -145,9 +146,7 @@ fn record_waits_for_the_ingestion_of_its_key() {
 fn outdated_record_is_refused_once_the_successor_has_listed_the_partition() {
     assert_only_bug_breaks(Bug::RecordPassesFence, || {
         let (node, first) = start_node();
-        let target = place_all_partitions(SUCCESSOR, Epoch(2));
-        let begin = Command::Begin { target, lost: [].into(), counts: [].into() };
-        let filling = first.apply(&begin).unwrap();
+        let filling = begin_move(&first, SUCCESSOR);
         publish_topology(&node, &filling);
         list_partition(&node, &filling);
         let (object, partition) = (build_object(2, Some(b"v")), node.map.partition_of(b"k"));

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::stepped::support::{Conn, TestNode, build_config};
-use coronet_net::codec::{PutBody, Request, StatsReply};
+use crate::support::build_put;
+use coronet_net::codec::Request;
 use coronet_net::{ErrorCode, Quorum, RequestHeader, Status};
 use coronet_server::node::Operation;
 
@@ -47,12 +48,11 @@ fn coordinated_write_in_doubt_is_counted() {
     node.pretend_replicas();
     let conn = node.connect_client(0);
     let header = RequestHeader { deadline_us: 5_000, ..build_header(&conn) };
-    conn.send(&header, &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
+    conn.send(&header, &build_put(b"k", b"v"));
     // The coordinator starts, but does not learn of the commit before its deadline.
     assert!(node.deliver_messages());
     node.advance_time(Duration::from_millis(20));
     node.settle();
     assert_eq!(conn.take_replies()[0].status(), Status::Error(ErrorCode::InDoubt));
-    let stats = StatsReply::decode(&conn.call(&Request::Stats).body).unwrap();
-    assert_eq!(stats.get("node.in_doubt"), Some(1));
+    assert_eq!(conn.fetch_stats().get("node.in_doubt"), Some(1));
 }

@@ -2,15 +2,11 @@
 
 use std::time::Duration;
 
-use crate::stepped::support::{TestNode, build_config, decode_context, decode_values};
+use crate::stepped::support::{TestNode, decode_context, decode_values};
 use coronet_lsm::env::Env;
 use coronet_net::RequestHeader;
 use coronet_net::codec::{PutBody, Request};
-use coronet_net::front_end::FrontEndProtocol;
 use coronet_ring::Expiry;
-use coronet_server::node::ConnKind;
-
-const RESP: ConnKind = ConnKind::FrontEnd(FrontEndProtocol::Resp);
 
 fn encode_command(command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
@@ -21,11 +17,10 @@ fn encode_command(command: &str) -> String {
 #[test]
 fn core_that_is_busy_for_three_seconds_keeps_its_connections_unlike_one_that_stands_still() {
     for (pause_millis, served) in [(600, 6), (1100, 0)] {
-        let mut config = build_config(1);
-        config.limits.max_stall = Duration::from_secs(1);
-        let node = TestNode::with(config);
+        let node =
+            TestNode::configured(1, |config| config.limits.max_stall = Duration::from_secs(1));
         node.tick_after(Duration::ZERO);
-        let conn = node.connect_as(0, RESP);
+        let conn = node.connect_redis(0);
         let replies = (0..10).map(|_| {
             node.advance_time(Duration::from_millis(pause_millis));
             conn.send_bytes(b"PING\r\n");
@@ -38,17 +33,15 @@ fn core_that_is_busy_for_three_seconds_keeps_its_connections_unlike_one_that_sta
 #[test]
 fn core_that_copies_large_replies_does_not_stand_still() {
     for (before_millis, is_served) in [(600, true), (1100, false)] {
-        let mut config = build_config(2);
-        config.limits.max_value_bytes = 48 << 10;
-        let node = TestNode::with(config);
+        let node = TestNode::configured(2, |config| config.limits.max_value_bytes = 48 << 10);
         let key = String::from_utf8(node.find_key(1, 1)).unwrap();
         let set = encode_command(&format!("SET {key} {}", "v".repeat(40 << 10)));
-        assert_eq!(node.connect_as(0, RESP).exchange_text(set), "+OK\r\n");
+        assert_eq!(node.connect_redis(0).exchange_text(set), "+OK\r\n");
         let mut node = node;
         node.config.limits.max_stall = Duration::from_secs(1);
         let node = node.restart();
         node.tick_after(Duration::ZERO);
-        let conn = node.connect_as(0, RESP);
+        let conn = node.connect_redis(0);
         conn.send_bytes(encode_command(&format!("GET {key}")).as_bytes());
         node.advance_time(Duration::from_millis(before_millis));
         for _ in 0..6 {
@@ -63,7 +56,7 @@ fn core_that_copies_large_replies_does_not_stand_still() {
 #[test]
 fn commands_reach_keys_of_all_cores() {
     let node = TestNode::new(3);
-    let conn = node.connect_as(1, RESP);
+    let conn = node.connect_redis(1);
     let keys = [0, 1, 2].map(|core| String::from_utf8(node.find_key(core, 1)).unwrap());
     let [a, b, c] = &keys;
     for (command, reply) in [
@@ -94,7 +87,7 @@ fn commands_reach_keys_of_all_cores() {
 #[test]
 fn value_with_a_ttl_expires_unless_persisted() {
     let node = TestNode::new(2);
-    let conn = node.connect_as(0, RESP);
+    let conn = node.connect_redis(0);
     for key in ["a", "b", "c"] {
         assert_eq!(conn.exchange_text(encode_command(&format!("SET {key} v EX 600"))), "+OK\r\n");
     }
@@ -125,14 +118,14 @@ fn context_of_an_expired_value_renews_no_incarnation() {
     assert!(decode_values(&conn.get(b"k")).is_empty());
     conn.call(&put(b"new", &seen));
     assert_eq!(decode_values(&conn.get(b"k")), [b"new".to_vec()]);
-    assert_eq!(node.cores[0].shard().unwrap().stats().node.incarnation_renewals, 0);
+    assert_eq!(node.shard().stats().node.incarnation_renewals, 0);
 }
 
 /// Sends the commands as one pipeline. In the replies a space stands for a line break.
 fn check_pipeline(node: &TestNode, script: &[(&str, &str)]) {
     let commands: String = script.iter().map(|(command, _)| encode_command(command)).collect();
     let expected: String = script.iter().map(|(_, reply)| format!("{reply} ")).collect();
-    let replies = node.connect_as(0, RESP).exchange_text(commands).replace("\r\n", " ");
+    let replies = node.connect_redis(0).exchange_text(commands).replace("\r\n", " ");
     let explanation = " Operation against a key holding the wrong kind of value";
     assert_eq!(replies.replace(explanation, ""), expected);
 }
@@ -266,7 +259,7 @@ fn clock_that_was_ahead_erases_no_value_that_expires_later() {
 #[test]
 fn quorum_names_may_be_in_capitals() {
     let node = TestNode::new(1);
-    let conn = node.connect_as(0, RESP);
+    let conn = node.connect_redis(0);
     let replies = conn.exchange_text("CORONET.PUT k value W AVAILABLE\r\nCORONET.GET k R All\r\n");
     assert!(replies.contains("$5\r\nvalue\r\n"), "{replies}");
 }
@@ -275,7 +268,7 @@ fn quorum_names_may_be_in_capitals() {
 fn mget_of_more_than_64_mib_is_refused_and_the_connection_serves_on() {
     let node = TestNode::new(1);
     node.connect_client(0).put(b"k", &[b'v'; 16 << 10]);
-    let conn = node.connect_as(0, RESP);
+    let conn = node.connect_redis(0);
     let mget = |keys| conn.exchange_text(encode_command(&format!("MGET{}", " k".repeat(keys))));
     assert_eq!(
         mget(4097),

@@ -2,22 +2,20 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::{PutBody, Request};
-use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{ErrorCode, RequestFlags, RequestHeader, Status};
 use coronet_ring::consensus::{
     Action, Condition, ConditionalWrite, ScriptAccess, ScriptCall, ScriptForm,
 };
-use coronet_server::node::ConnKind;
 
 use crate::stepped::support::{Conn, TestNode};
+use crate::support::build_put;
 
 const REFUSAL: &str = "-UNSUPPORTED ERR the script has changed nothing: ";
 
 /// Waits for the first raise of the cluster version.
 fn connect(node: &TestNode) -> Conn<'_> {
     (0..40).for_each(|_| node.tick_after(Duration::from_millis(100)));
-    node.connect_as(0, ConnKind::FrontEnd(FrontEndProtocol::Resp))
+    node.connect_redis(0)
 }
 
 fn eval(conn: &Conn<'_>, source: &str) -> String {
@@ -177,7 +175,7 @@ fn binary_client_cannot_send_a_script() {
     };
     let value = &ConditionalWrite::new(Condition::Always, Action::Script(&call.encode())).encode();
     let header = RequestHeader { flags: RequestFlags::LINEARIZABLE, ..conn.header() };
-    conn.send(&header, &Request::Put(PutBody { key: b"k", context: &[], value }));
+    conn.send(&header, &build_put(b"k", value));
     assert_eq!(redis.exchange_text("EXISTS k\r\n"), ":0\r\n");
     assert_eq!(conn.take_replies()[0].status(), Status::Error(ErrorCode::InvalidArgument));
 }

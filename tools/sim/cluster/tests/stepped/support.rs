@@ -7,30 +7,86 @@ use std::time::Duration;
 
 use coronet_lsm::Options;
 use coronet_lsm::env::Env;
-use coronet_net::codec::{Hello, PutBody, Request};
+use coronet_net::codec::{Hello, PutBody, Request, StatsReply};
+use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{Op, ParseOutcome, ReplyFrame, ReplyHeader, RequestHeader, Status};
 use coronet_ring::gossip::state::Gossip;
+use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::placement::table::PlacedNode;
-use coronet_ring::rpc::{ReplicaError, Reply};
-use coronet_ring::{Cycle, Epoch, Incarnation, NodeId, PartitionMap, PlacementTable, Topology};
+use coronet_ring::rpc::{Call, ClientWrite, Durability, Preface, ReplicaError, Reply};
+use coronet_ring::{
+    Conflicts, Cycle, Epoch, Incarnation, KeyspaceId, NodeId, PartitionId, PartitionMap,
+    PlacementTable, Topology,
+};
 use coronet_server::node::{
     CollectionTask, ConnId, ConnKind, ControlMessage, CoordinatedRequest, CopiedPage, CoreId,
-    CoreMessage, IngestionResult, MemberView, NodeCore, OutputState, PlacementView, ShardConfig,
-    ShardRequest, StoredCluster, store_cluster_view,
+    CoreMessage, IngestionResult, MemberView, NodeCore, OutputState, PlacementView, Shard,
+    ShardConfig, ShardRequest, StoredCluster, store_cluster_view,
 };
 use coronet_sim::{Sim, SimEnv};
 use coronet_sim_cluster::SimNodeEnv;
 use coronet_sim_cluster::stepped::{MessageQueue, build_cluster_config, open_cores};
 
+use crate::support::build_put;
+
+pub const NODE: NodeId = NodeId(9);
+pub const OTHER_NODE: NodeId = NodeId(101);
+
 /// Keys up to 1 KiB, values up to 16 KiB and tiny engines, so that tests reach the limits.
 pub fn build_config(cores: u16) -> ShardConfig {
     let engine = Options { max_value_bytes: 64 << 10, ..Options::tiny() };
-    let mut config = ShardConfig::new(cores, 64, NodeId(9), Incarnation(77));
+    let mut config = ShardConfig::new(cores, 64, NODE, Incarnation(77));
     config.limits.max_key_bytes = 1024;
     config.limits.max_value_bytes = 16 << 10;
     // Time passes without ticks here.
     config.limits.max_stall = Duration::from_hours(1000);
     ShardConfig { engine, context_secret: 5, ..config }
+}
+
+/// A request about partition 0 of the default keyspace; no fence stops it.
+pub fn build_partition_request(request: Call) -> ShardRequest {
+    ShardRequest {
+        rpc_id: 1,
+        keyspace: KeyspaceId::DEFAULT,
+        partition: PartitionId(0),
+        key: Vec::new(),
+        deadline: None,
+        topology: u64::MAX,
+        cycle: Cycle(0),
+        request,
+    }
+}
+
+pub fn build_apply(write: ClientWrite, hint_for: Option<NodeId>) -> Call {
+    Call::Apply { write, preface: Preface::default(), durability: Durability::Durable, hint_for }
+}
+
+/// The object that a write has left.
+pub fn expect_object(reply: Reply) -> Vec<u8> {
+    match reply {
+        Reply::Applied { write, .. } => write.object,
+        other => panic!("expected an applied write, got {other:?}"),
+    }
+}
+
+pub fn build_definition(name: &str, version: u64, options: &[(&str, &str)]) -> CoreMessage {
+    CoreMessage::DefineKeyspace(Box::new(KeyspaceDefinition {
+        name: name.to_owned(),
+        version,
+        author: NODE,
+        dropped: false,
+        n: 1,
+        r: 1,
+        w: 1,
+        conflicts: Conflicts::Siblings,
+        options: options.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
+    }))
+}
+
+/// Places all partitions on [`NODE`] and [`OTHER_NODE`], each in its own rack.
+pub fn place_on_both(epoch: Epoch, replicas: u8) -> PlacementTable {
+    let nodes = [NODE, OTHER_NODE].map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
+    PlacementTable::create(epoch, build_config(1).partitions, replicas, nodes.into()).unwrap()
 }
 
 pub struct TestNode {
@@ -61,6 +117,12 @@ impl Received {
 impl TestNode {
     pub fn new(cores: u16) -> Self {
         Self::with(build_config(cores))
+    }
+
+    pub fn configured(cores: u16, configure: impl FnOnce(&mut ShardConfig)) -> Self {
+        let mut config = build_config(cores);
+        configure(&mut config);
+        Self::with(config)
     }
 
     /// Starts a node whose control cores share the first data cores.
@@ -107,7 +169,7 @@ impl TestNode {
     /// Sends the data cores a placement with two more nodes; the control core still uses only this
     /// node. The default keyspace must have several replicas.
     pub fn pretend_replicas(&self) {
-        let nodes = [self.config.node_id, NodeId(101), NodeId(102)];
+        let nodes = [NODE, OTHER_NODE, NodeId(102)];
         let placed = nodes.map(|id| PlacedNode { id, rack: format!("rack {id}"), weight: 1 });
         let table = PlacementTable::create(Epoch(1), self.config.partitions, 3, placed.into());
         let member = |node| MemberView { node, is_reachable: true, latency_class: 0 };
@@ -174,6 +236,17 @@ impl TestNode {
         &self.base
     }
 
+    /// The first data core.
+    pub fn shard(&self) -> &Shard<SimNodeEnv> {
+        self.cores[0].shard().unwrap()
+    }
+
+    /// A request about the key's partition in the default keyspace; no fence stops it.
+    pub fn build_request(&self, key: &[u8], request: Call) -> ShardRequest {
+        let partition = self.map.partition_of(key);
+        ShardRequest { partition, key: key.to_vec(), ..build_partition_request(request) }
+    }
+
     /// Sends a request to a data core as the control core does; returns the responses.
     pub fn send_shard_request(&self, core: u16, request: ShardRequest) -> Vec<Reply> {
         self.collect_responses(core, request.rpc_id, CoreMessage::ShardRequest(request))
@@ -237,6 +310,10 @@ impl TestNode {
         conn
     }
 
+    pub fn connect_redis(&self, core: u16) -> Conn<'_> {
+        self.connect_as(core, ConnKind::FrontEnd(FrontEndProtocol::Resp))
+    }
+
     /// Connects and completes the HELLO exchange.
     pub fn connect_client(&self, core: u16) -> Conn<'_> {
         let conn = self.connect(core);
@@ -291,7 +368,7 @@ impl TestNode {
 }
 
 pub struct Conn<'n> {
-    node: &'n TestNode,
+    pub node: &'n TestNode,
     core: u16,
     pub id: ConnId,
     next: std::cell::Cell<u64>,
@@ -300,6 +377,10 @@ pub struct Conn<'n> {
 impl Conn<'_> {
     pub fn core(&self) -> &NodeCore<SimNodeEnv> {
         &self.node.cores[usize::from(self.core)]
+    }
+
+    pub fn shard(&self) -> &Shard<SimNodeEnv> {
+        self.core().shard().unwrap()
     }
 
     /// A header with a new request id.
@@ -317,6 +398,19 @@ impl Conn<'_> {
         let mut bytes = Vec::new();
         request.encode(header, None, &mut bytes);
         self.send_bytes(&bytes);
+    }
+
+    pub fn send_put(&self, key: &[u8], value: &[u8]) {
+        self.send(&self.header(), &build_put(key, value));
+    }
+
+    /// Encodes the request `count` times, each with a new request id.
+    pub fn encode(&self, request: &Request<'_>, count: usize) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for _ in 0..count {
+            request.encode(&self.header(), None, &mut bytes);
+        }
+        bytes
     }
 
     /// Takes the connection's output and empties the core's list of dirty connections.
@@ -349,8 +443,11 @@ impl Conn<'_> {
 
     /// Takes the connection's output, which must be whole replies.
     pub fn take_replies(&self) -> Vec<Received> {
-        let (bytes, _) = self.take();
-        parse_replies(&bytes)
+        parse_replies(&self.take().0)
+    }
+
+    pub fn take_statuses(&self) -> Vec<Status> {
+        self.take_replies().iter().map(Received::status).collect()
     }
 
     /// Sends a request, runs the node until it is idle and returns the last reply.
@@ -370,6 +467,10 @@ impl Conn<'_> {
 
     pub fn put_with(&self, key: &[u8], value: &[u8], context: &[u8]) -> Received {
         self.call(&Request::Put(PutBody { key, context, value }))
+    }
+
+    pub fn fetch_stats(&self) -> StatsReply {
+        StatsReply::decode(&self.call(&Request::Stats).body).unwrap()
     }
 
     pub fn get(&self, key: &[u8]) -> Received {

@@ -5,13 +5,11 @@ use std::time::Duration;
 use coronet_ring::causality::object::count_actors;
 use coronet_ring::causality::update::{self, Change, WriteKind};
 use coronet_ring::data_types::{self, Issuer, Mutation, TypedValue, read_value};
-use coronet_ring::rpc::{AppliedWrite, Call, ClientWrite, Durability, Preface, Reply};
-use coronet_ring::{Actor, Cycle, Dot, Hlc, Horizon, KeyspaceId, ObjectRef};
+use coronet_ring::rpc::{AppliedWrite, Call, ClientWrite, Durability, Reply};
+use coronet_ring::{Actor, Cycle, Dot, Hlc, Horizon, ObjectRef};
 use coronet_server::node::{CollectionTask, CoreMessage, ShardConfig, ShardRequest};
 
-use crate::stepped::support::{TestNode, build_config};
-
-const DURABILITY: Durability = Durability::Durable;
+use crate::stepped::support::{TestNode, build_apply, build_config};
 
 fn build_write(kind: WriteKind) -> ClientWrite {
     let value = Some(Mutation::increment(1).encode());
@@ -36,30 +34,17 @@ fn build_worn_object(kind: WriteKind, actors: u64) -> Vec<u8> {
 }
 
 fn send_request(node: &TestNode, request: Call) -> Reply {
-    let request = ShardRequest {
-        rpc_id: 1,
-        keyspace: KeyspaceId::DEFAULT,
-        partition: node.map.partition_of(b"key"),
-        key: b"key".to_vec(),
-        deadline: None,
-        topology: u64::MAX,
-        cycle: Cycle(1000),
-        request,
-    };
+    let request = ShardRequest { cycle: Cycle(1000), ..node.build_request(b"key", request) };
     node.send_shard_request(0, request).remove(0)
 }
 
 fn merge_object(node: &TestNode, object: Vec<u8>) {
-    let merge = Call::Merge { object, durability: DURABILITY, hint_for: None };
+    let merge = Call::Merge { object, durability: Durability::Durable, hint_for: None };
     assert_eq!(send_request(node, merge), Reply::Stored);
 }
 
 fn write_key(node: &TestNode, kind: WriteKind) -> Option<Vec<u8>> {
-    let write = build_write(kind);
-    match send_request(
-        node,
-        Call::Apply { write, preface: Preface::default(), durability: DURABILITY, hint_for: None },
-    ) {
+    match send_request(node, build_apply(build_write(kind), None)) {
         Reply::Applied { write: AppliedWrite { object, .. }, .. } => Some(object),
         _ => None,
     }

@@ -15,6 +15,11 @@ const REPLACE: Intent = Intent {
     has_sloppy_context: false,
 };
 
+fn build_read(since: Nanos, until: Nanos, responses: u8, ids: &[WriteId]) -> ReadResult {
+    let (by, ids) = (NodeId(1), ids.iter().copied().collect());
+    ReadResult { since, until, responses, is_sloppy: false, copies: 1, by, is_hedged: false, ids }
+}
+
 /// A history with three replicas and a clock that advances with each event.
 struct Scenario {
     history: History,
@@ -80,20 +85,7 @@ impl Scenario {
     fn read(&mut self, responses: u8, ids: &[WriteId]) {
         let since = self.advance_clock();
         let until = self.advance_clock();
-        let ids = ids.iter().copied().collect();
-        self.history.check_read(
-            KEY,
-            &ReadResult {
-                since,
-                until,
-                responses,
-                is_sloppy: false,
-                copies: 1,
-                by: NodeId(1),
-                is_hedged: false,
-                ids,
-            },
-        );
+        self.history.check_read(KEY, &build_read(since, until, responses, ids));
     }
 
     fn check_final(&mut self, ids: &[WriteId]) {
@@ -260,19 +252,7 @@ fn session_remembers_values_it_has_read() {
     let a = scenario.write(0, true, &[]);
     let mut session = Session::default();
     let mut read = |responses, ids: &[WriteId]| {
-        let ids = ids.iter().copied().collect();
-        let since = Nanos(1);
-        let until = Nanos(2);
-        let shown = ReadResult {
-            since,
-            until,
-            responses,
-            is_sloppy: false,
-            copies: 1,
-            by: NodeId(1),
-            is_hedged: false,
-            ids,
-        };
+        let shown = build_read(Nanos(1), Nanos(2), responses, ids);
         scenario.history.check_session(&mut session, KEY, &shown);
         scenario.history.violations.len()
     };

@@ -47,13 +47,16 @@ pub fn split_response(input: &str) -> Option<(u16, &str, Value)> {
     Some((head.split(' ').nth(1)?.parse().ok()?, head, json))
 }
 
+pub(in crate::cluster) fn decode_failure(status: u16, json: &Value) -> Failure {
+    Failure { is_in_doubt: matches!(status, 500 | 504), ..Failure::from_text(&json.to_string()) }
+}
+
 /// Returns `None` until the response is complete.
 pub(super) fn decode_response(input: &str) -> Option<Response> {
     let (status, head, json) = split_response(input)?;
     let header = |name| find_header(head, name);
     if !matches!(status, 200 | 300 | 404) {
-        let is_in_doubt = matches!(status, 500 | 504);
-        return Some(Err(Failure { is_in_doubt, ..Failure::from_text(&json.to_string()) }));
+        return Some(Err(decode_failure(status, &json)));
     }
     let versions = json["versions"].as_array().map_or(std::slice::from_ref(&json), Vec::as_slice);
     let values = versions.iter().filter_map(|version| version["value"].as_str());

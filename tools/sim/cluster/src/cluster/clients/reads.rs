@@ -44,20 +44,16 @@ impl Clients {
         let read = GetRequest { keyspace, key, r, consistency };
         let found = requests::get(&self.env, client, &read).await;
         self.check_read_availability(client, &read, since, &found);
-        self.record_operation(state, since, || match &found {
-            Ok(found) => {
-                let ids: Vec<_> = found.values.iter().map(|value| parse_write_id(value)).collect();
-                let count = found.responses;
-                let r = describe::format_quorum(r);
-                format!("read {} with R={r} {mode:?}: {ids:?} from {count}", format_key(key))
-            }
-            Err(ending) => {
-                format!(
-                    "read {} with R={} {mode:?}: {ending:?}",
-                    format_key(key),
-                    describe::format_quorum(r)
-                )
-            }
+        self.record_operation(state, since, || {
+            let outcome = match &found {
+                Ok(found) => {
+                    let ids = Vec::from_iter(found.values.iter().map(|it| parse_write_id(it)));
+                    format!("{ids:?} from {}", found.responses)
+                }
+                Err(ending) => format!("{ending:?}"),
+            };
+            let r = describe::format_quorum(r);
+            format!("read {} with R={r} {mode:?}: {outcome}", format_key(key))
         });
         let GetResult { values, context, responses, is_sloppy, is_hedged } = found.ok()?;
         let mut history = self.history.borrow_mut();

@@ -38,8 +38,7 @@ impl Site {
     /// Starts the initial nodes. Host `n` is in rack `n % 3`; the last one is spare.
     pub fn new(seed: u64, bug: Option<Bug>) -> Site {
         let nodes = [3, 6, 3, 9, 3, 6, 3][seed as usize % 7];
-        let options =
-            Options { nodes: Some(nodes + 1), faults: Some(Vec::new()), bug, ..Options::default() };
+        let options = Options { bug, ..Options::new(nodes + 1, &[]) };
         let mut world = World::new(seed, &options);
         let initial_nodes = [1, RACKS, nodes][world.rng.index(3)];
         for (at, host) in world.hosts.iter_mut().enumerate() {

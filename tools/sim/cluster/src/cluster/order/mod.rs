@@ -27,7 +27,6 @@ use super::fault::{Fault, MEMBERSHIP};
 use super::history::History;
 use super::keyspaces::create_keyspace;
 use super::pace::Pace;
-use super::requests::connect;
 use super::world::World;
 use crate::checkers::commands::{Call, Command, MAX_CALLS, find_violation};
 use lua::LuaScript;
@@ -97,12 +96,8 @@ impl OrderedClients {
         drop(history);
         orders.dedup();
         for (name, setting) in orders.iter().filter_map(|order| order.describe_keyspace()) {
-            let node = world.directory.borrow()[0].clone();
-            let is_created = world.sim.block_on(async {
-                let client = connect(&env, &node?).await?;
-                create_keyspace(&env, &client, name, setting, SERVE_TIMEOUT).await.then_some(())
-            });
-            if is_created.is_none() {
+            let creation = create_keyspace(&env, world, name, setting, SERVE_TIMEOUT);
+            if world.sim.block_on(creation).is_none() {
                 this.report(name, "liveness: the keyspace cannot be created");
             }
         }

@@ -212,10 +212,7 @@ fn decode_http(status: u16, json: &Value, command: Command) -> Response {
         (300, _) => Some(Some(INVALID_VALUE)),
         (404, Command::Get) if json.get("context").is_some() => Some(None),
         (412, _) => Some(Some(0)),
-        _ => {
-            let is_in_doubt = matches!(status, 500 | 504);
-            return Err(Failure { is_in_doubt, ..Failure::from_text(&json.to_string()) });
-        }
+        _ => return Err(http::decode_failure(status, json)),
     })
 }
 

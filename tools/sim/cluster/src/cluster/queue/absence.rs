@@ -28,7 +28,7 @@ pub(super) fn check_collection_continues(world: &mut World, items: &Items) {
         world.sim.block_on(items.has_collected_from(first_item))
     });
     if !has_collected {
-        world.history.borrow_mut().report_violation(b"", "garbage: a stale node stops collection");
+        world.report_violation("garbage: a stale node stops collection");
     }
     world.peer_network.heal_links(&links);
 }

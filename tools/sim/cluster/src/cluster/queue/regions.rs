@@ -28,7 +28,7 @@ pub(in crate::cluster) fn run(world: &mut World, options: &Options) {
     // The regions have data before they are paired.
     world.run_for(interval);
     let Some(mut relays) = Relays::pair_regions(world) else {
-        return world.history.borrow_mut().report_violation(b"", "liveness: cannot add a region");
+        return world.report_violation("liveness: cannot add a region");
     };
     for victim in victims {
         swap_regions(world);

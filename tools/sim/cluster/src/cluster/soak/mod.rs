@@ -72,10 +72,7 @@ pub(super) fn run(world: &mut World, options: &Options) {
         start_partner(world, options);
         relays = Relays::pair_regions(world);
         if relays.is_none() {
-            return world
-                .history
-                .borrow_mut()
-                .report_violation(b"", "liveness: cannot add a region");
+            return world.report_violation("liveness: cannot add a region");
         }
     }
     let workloads = world.start_workloads();

@@ -4,7 +4,7 @@ mod monitoring;
 
 use std::time::Duration;
 
-use crate::stepped::support::{Conn, TestNode, build_config};
+use crate::stepped::support::{Conn, TestNode};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_server::node::ConnKind;
 
@@ -133,9 +133,7 @@ fn input_is_paused_while_a_request_waits_for_its_key() {
 
 #[test]
 fn client_that_reads_nothing_is_stopped() {
-    let mut config = build_config(1);
-    config.limits.max_output_bytes = 20_000;
-    let node = TestNode::with(config);
+    let node = TestNode::configured(1, |config| config.limits.max_output_bytes = 20_000);
     let conn = node.connect_as(0, HTTP);
     assert_eq!(send_request(&conn, format_put("large", &"v".repeat(9_000), "")).0, 200);
     conn.send_bytes(format_get("large").repeat(20).as_bytes());
@@ -179,7 +177,7 @@ fn stopping_node_refuses_with_503() {
 fn redis_client_gets_the_newest_of_the_values_that_http_shows() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, HTTP);
-    let redis = node.connect_as(0, ConnKind::FrontEnd(FrontEndProtocol::Resp));
+    let redis = node.connect_redis(0);
     let (_, none) = send_request(&conn, format_get("k"));
     let delete = format!("DELETE /kv/k HTTP/1.1\r\nContext: {}\r\n\r\n", extract_context(&none));
     for concurrent in [
@@ -213,8 +211,7 @@ fn writes_that_would_wait_too_long_for_their_deadline_are_refused() {
 }
 
 fn format_patch(idempotency_key: usize, body: &str) -> String {
-    let headers = format!("Idempotency-Key: {idempotency_key}\r\nContent-Length: {}", body.len());
-    format!("PATCH /kv/k HTTP/1.1\r\n{headers}\r\n\r\n{body}")
+    format_mutation("k", &format!("Idempotency-Key: {idempotency_key}\r\n"), body)
 }
 
 #[test]

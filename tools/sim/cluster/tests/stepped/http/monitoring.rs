@@ -3,15 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::report::NodeStatus;
 use coronet_probe::{Bug, Watch};
-use coronet_server::node::ConnKind;
 use coronet_sim::Faults;
 use serde_json::Value;
 
 use super::{HTTP, format_get, format_put, parse_responses, send_request};
-use crate::stepped::support::{Conn, TestNode, build_config};
+use crate::stepped::support::{Conn, TestNode};
 
 fn fetch_path(conn: &Conn<'_>, path: &str) -> (u16, String) {
     send_request(conn, format!("GET {path} HTTP/1.1\r\n\r\n"))
@@ -130,18 +128,19 @@ fn starting_or_draining_node_serves_but_is_not_ready() {
     assert!(conn.take_state().close_after);
 }
 
+fn write_until_full(node: &TestNode) {
+    let write = |n: u32| format_put(&n.to_string(), &"x".repeat(8000), "");
+    let mut responses = (0..200).map(|n| node.connect_as(0, HTTP).exchange_text(write(n)));
+    assert!(responses.any(|response| response.starts_with("HTTP/1.1 507")));
+}
+
 #[test]
 fn node_with_a_full_disk_is_live_and_ready_again_without_a_write() {
     let node = TestNode::new(1);
     let disk = node.env().disk();
     let healthy = disk.faults();
-    let mut full = disk.faults();
-    full.capacity = Some(disk.used());
-    disk.set_faults(full);
-    let value = "x".repeat(8000);
-    let write =
-        |n: u32| node.connect_as(0, HTTP).exchange_text(format_put(&n.to_string(), &value, ""));
-    assert!((0..200).any(|n| write(n).starts_with("HTTP/1.1 507")));
+    disk.set_faults(Faults { capacity: Some(disk.used()), ..disk.faults() });
+    write_until_full(&node);
     node.settle_and_tick();
     let conn = node.connect_as(0, HTTP);
     assert!(fetch_path(&conn, "/readyz").1.contains("disk is full"));
@@ -164,10 +163,7 @@ fn is_full_disk_reported(bug: Option<Bug>) -> bool {
     assert!(list_concerns(&node).is_empty());
     let disk = node.env().disk();
     disk.set_faults(Faults { capacity: Some(disk.used()), ..Faults::none() });
-    let mut puts = (0..200).map(|n| format_put(&n.to_string(), &"x".repeat(8000), ""));
-    assert!(
-        puts.any(|put| node.connect_as(0, HTTP).exchange_text(put).starts_with("HTTP/1.1 507"))
-    );
+    write_until_full(&node);
     let is_reported = list_concerns(&node) == ["disk_full"];
     disk.set_faults(Faults::none());
     assert!(list_concerns(&node).is_empty());
@@ -207,9 +203,7 @@ fn stuck_core_fails_liveness_but_not_the_metrics() {
 
 #[test]
 fn stuck_control_core_fails_liveness_until_it_continues() {
-    let mut config = build_config(2);
-    config.control_cores = 2;
-    let node = TestNode::with(config);
+    let node = TestNode::configured(2, |config| config.control_cores = 2);
     node.stuck_core.set(Some(3));
     let conn = node.connect_as(0, HTTP);
     (0..2).for_each(|_| node.settle_and_tick());
@@ -232,9 +226,7 @@ fn load_of_the_control_core_is_that_of_the_thread_that_it_shares() {
 
 #[test]
 fn only_slow_requests_are_in_the_slow_log() {
-    let mut config = build_config(1);
-    config.live.slow_request = Duration::from_secs(5);
-    let node = TestNode::with(config);
+    let node = TestNode::configured(1, |config| config.live.slow_request = Duration::from_secs(5));
     let conn = node.connect_as(0, HTTP);
     send_request(&conn, format_put("fast", "a", ""));
     node.env().hang_disk(Duration::from_secs(6));
@@ -264,7 +256,7 @@ fn requests_of_both_front_ends_are_explained() {
     assert_eq!(explain("GET /kv HTTP/1.1\r\n\r\n".into())["explain"]["op"], "LIST");
     let refused = explain("GET /kv/a HTTP/1.1\r\nR: 2\r\n\r\n".into());
     assert_eq!(refused["explain"]["quorum"], "R is out of range for N = 1");
-    let redis = node.connect_as(1, ConnKind::FrontEnd(FrontEndProtocol::Resp));
+    let redis = node.connect_redis(1);
     let reply = redis.exchange_text(format!("CORONET.EXPLAIN GET {key}\r\n"));
     assert!(reply.starts_with("*2\r\n*4\r\n") && reply.ends_with("$1\r\na\r\n"), "{reply}");
     assert!(reply.contains("read from memory"), "{reply}");

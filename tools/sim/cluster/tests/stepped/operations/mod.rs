@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::stepped::support::{
     Conn, Received, TestNode, build_config, decode_context, decode_values,
 };
+use crate::support::build_put;
 use coronet_net::codec::{
     DeleteBody, KeyListBuf, ListBody, ListPage, MultiGetResults, PutBody, PutReply, Request,
     RouteReply, StatsReply,
@@ -22,10 +23,13 @@ fn decode_put_context(reply: &Received) -> Vec<u8> {
     PutReply::decode(&reply.body).unwrap().context.to_vec()
 }
 
+fn build_lww_header(conn: &Conn<'_>) -> RequestHeader {
+    let consistency = Consistency { lww: true, ..Consistency::default() };
+    RequestHeader { consistency, ..conn.header() }
+}
+
 fn start_node_with_siblings() -> TestNode {
-    let mut config = build_config(1);
-    config.live.blind_writes = BlindWrites::Siblings;
-    TestNode::with(config)
+    TestNode::configured(1, |config| config.live.blind_writes = BlindWrites::Siblings)
 }
 
 #[test]
@@ -58,8 +62,7 @@ fn concurrent_writes_are_siblings_until_a_write_has_seen_both() {
     conn.put_with(b"k", b"right", &base);
     let both = conn.get(b"k");
     assert_eq!(decode_values(&both), [b"left".to_vec(), b"right".to_vec()]);
-    let lww = Consistency { lww: true, ..Consistency::default() };
-    let header = RequestHeader { consistency: lww, ..conn.header() };
+    let header = build_lww_header(&conn);
     assert_eq!(
         decode_values(&conn.call_with(&header, &Request::Get { key: b"k" })),
         [b"right".to_vec()]
@@ -80,9 +83,8 @@ fn blind_writes_replace_or_add_siblings_as_configured() {
     conn.put(b"k", b"a");
     conn.put(b"k", b"b");
     assert_eq!(decode_values(&conn.get(b"k")), [b"a", b"b"]);
-    let lww = Consistency { lww: true, ..Consistency::default() };
-    let header = RequestHeader { consistency: lww, ..conn.header() };
-    conn.call_with(&header, &Request::Put(PutBody { key: b"k", context: b"", value: b"c" }));
+    let header = build_lww_header(&conn);
+    conn.call_with(&header, &build_put(b"k", b"c"));
     assert_eq!(decode_values(&conn.get(b"k")), [b"c"]);
 }
 
@@ -120,8 +122,7 @@ fn last_write_wins_read_sees_a_newer_deletion() {
     conn.put(b"k", b"2");
     decode_put_context(&conn.call(&Request::Delete(DeleteBody { key: b"k", context: &first })));
     assert_eq!(decode_values(&conn.get(b"k")), [b"2"]);
-    let consistency = Consistency { lww: true, ..Consistency::default() };
-    let latest = RequestHeader { consistency, ..conn.header() };
+    let latest = build_lww_header(&conn);
     let found = conn.call_with(&latest, &Request::Get { key: b"k" });
     assert_eq!(found.status(), Status::NotFound);
     assert_eq!(decode_values(&found).len(), 0);
@@ -167,7 +168,7 @@ fn pipelined_writes_of_one_key_see_each_other() {
     let node = start_node_with_siblings();
     let conn = node.connect_client(0);
     for value in [b"a", b"b", b"c"] {
-        conn.send(&conn.header(), &Request::Put(PutBody { key: b"k", context: b"", value }));
+        conn.send_put(b"k", value);
     }
     node.settle();
     assert_eq!(conn.take_replies().len(), 3);
@@ -256,8 +257,7 @@ fn stats_are_summed_over_all_cores() {
         let conn = node.connect_client(core);
         conn.put(&node.find_key(core, 1), b"v");
     }
-    let reply = node.connect_client(1).call(&Request::Stats);
-    let stats = StatsReply::decode(&reply.body).unwrap();
+    let stats = node.connect_client(1).fetch_stats();
     assert_eq!(stats.get("node.puts"), Some(3));
     assert_eq!(stats.get("engine.entries_written"), Some(3));
     assert_eq!(stats.get("keyspace.0.entries_written"), Some(3));
@@ -273,8 +273,7 @@ fn delayed_pongs_clear_the_stuck_state() {
         node.cores[0].tick(); // the pings are not delivered
     }
     node.settle(); // the pongs arrive late
-    let reply = node.connect_client(0).call(&Request::Stats);
-    let stats = StatsReply::decode(&reply.body).unwrap();
+    let stats = node.connect_client(0).fetch_stats();
     assert_eq!(stats.get("node.stuck_cores"), Some(0), "the cores respond again");
 }
 
@@ -282,14 +281,13 @@ fn delayed_pongs_clear_the_stuck_state() {
 fn draining_node_finishes_requests_and_refuses_new_ones() {
     let node = TestNode::new(1);
     let conn = node.connect_client(0);
-    conn.send(&conn.header(), &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
+    conn.send_put(b"k", b"v");
     conn.core().drain();
     conn.send(&conn.header(), &Request::Get { key: b"k" });
     assert_eq!(conn.core().in_flight(), 1);
     node.settle();
-    let statuses: Vec<_> = conn.take_replies().iter().map(Received::status).collect();
-    assert_eq!(statuses, [Status::Error(ErrorCode::ShuttingDown), Status::Ok]);
-    let shard = conn.core().shard().unwrap().clone();
+    assert_eq!(conn.take_statuses(), [Status::Error(ErrorCode::ShuttingDown), Status::Ok]);
+    let shard = conn.shard().clone();
     node.sim.block_on(async move { shard.close().await }).unwrap();
 }
 
@@ -303,7 +301,7 @@ fn client_is_dismissed_only_after_its_replies_and_is_then_not_served() {
     let put = Request::Put(PutBody { key: b"k", context: b"", value: b"v" });
     conn.send(&conn.header(), &put);
     for _ in 0..2 {
-        conn.core().shard().unwrap().dismiss_clients();
+        conn.shard().dismiss_clients();
         node.settle();
     }
     conn.send(&conn.header(), &put);

@@ -8,7 +8,7 @@ fn expired_request_is_not_applied() {
     let conn = node.connect_client(0);
     let key = node.find_key(1, 0);
     let header = RequestHeader { deadline_us: 1000, ..conn.header() };
-    conn.send(&header, &Request::Put(PutBody { key: &key, context: b"", value: b"late" }));
+    conn.send(&header, &build_put(&key, b"late"));
     node.advance_time(Duration::from_millis(2)); // in the queue between the cores
     node.settle();
     assert_eq!(conn.take_replies()[0].status(), Status::Error(ErrorCode::DeadlineExceeded));
@@ -20,7 +20,7 @@ fn write_is_in_doubt_if_its_deadline_passes_before_the_sync() {
     let node = TestNode::new(1);
     let conn = node.connect_client(0);
     let header = RequestHeader { deadline_us: 1, ..conn.header() };
-    conn.send(&header, &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
+    conn.send(&header, &build_put(b"k", b"v"));
     node.tick_after(Duration::from_nanos(1500));
     let reply = conn.take_replies().remove(0);
     assert_eq!(reply.status(), Status::Error(ErrorCode::InDoubt));
@@ -32,11 +32,10 @@ fn write_is_in_doubt_if_its_deadline_passes_before_the_sync() {
 
 #[test]
 fn write_without_deadline_is_in_doubt_after_the_commit_timeout() {
-    let mut config = build_config(1);
-    config.live.commit_timeout = Duration::from_micros(15);
-    let node = TestNode::with(config);
+    let node =
+        TestNode::configured(1, |config| config.live.commit_timeout = Duration::from_micros(15));
     let conn = node.connect_client(0);
-    conn.send(&conn.header(), &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
+    conn.send_put(b"k", b"v");
     node.tick_after(Duration::from_nanos(500));
     assert!(conn.take_replies().is_empty());
     node.tick_after(Duration::from_micros(15));
@@ -50,7 +49,7 @@ fn write_without_deadline_is_in_doubt_after_the_commit_timeout() {
 fn durable_write_is_acknowledged_after_the_sync() {
     let node = TestNode::new(1);
     let conn = node.connect_client(0);
-    conn.send(&conn.header(), &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
+    conn.send_put(b"k", b"v");
     assert!(conn.take_replies().is_empty());
     assert_eq!(conn.core().in_flight(), 1);
     node.settle();
@@ -68,14 +67,7 @@ fn writes_wait_for_a_disk_read_of_their_key_in_order() {
     conn.put(b"key", b"first");
     // Move the key into an SSTable and its block out of the small cache.
     for n in 0..400_u32 {
-        conn.send(
-            &conn.header(),
-            &Request::Put(PutBody {
-                key: format!("fill{n}").as_bytes(),
-                context: b"",
-                value: &[n as u8; 500],
-            }),
-        );
+        conn.send_put(format!("fill{n}").as_bytes(), &[n as u8; 500]);
         if n % 20 == 0 {
             node.settle();
         }
@@ -83,7 +75,7 @@ fn writes_wait_for_a_disk_read_of_their_key_in_order() {
     node.settle();
     conn.take();
     for value in [b"a", b"b", b"c"] {
-        conn.send(&conn.header(), &Request::Put(PutBody { key: b"key", context: b"", value }));
+        conn.send_put(b"key", value);
     }
     assert_eq!(conn.core().in_flight(), 3);
     node.settle();
@@ -126,8 +118,7 @@ fn latencies_span_arrival_to_send_per_operation() {
     }
     conn.call(&Request::Delete(DeleteBody { key: &other, context: b"" }));
 
-    let reply = node.connect_client(1).call(&Request::Stats);
-    let stats = StatsReply::decode(&reply.body).unwrap();
+    let stats = node.connect_client(1).fetch_stats();
     for (op, count) in [("get", 3), ("multi_get", 1), ("put", 2), ("delete", 1), ("list", 0)] {
         assert_eq!(stats.get(&format!("latency.{op}.count")), Some(count), "{op}");
         assert_eq!(count_within(&stats, op, u64::MAX), count, "{op}");
@@ -143,10 +134,7 @@ fn listing_over_expired_keys_returns_a_cursor_before_its_deadline() {
     let conn = node.connect_client(1);
     for n in 0..10 {
         let header = RequestHeader { expiry: Some(coronet_ring::Expiry(1)), ..conn.header() };
-        conn.send(
-            &header,
-            &Request::Put(PutBody { key: &node.find_key(0, n), context: b"", value: b"v" }),
-        );
+        conn.send(&header, &build_put(&node.find_key(0, n), b"v"));
     }
     node.settle();
     assert!(conn.take_replies().iter().all(|reply| reply.status() == Status::Ok));
