@@ -92,11 +92,6 @@ impl Layout {
         (partition, self.map.core_of(partition))
     }
 
-    /// Returns the data core that owns a partition on this node.
-    pub fn core_of(&self, partition: PartitionId) -> CoreId {
-        self.map.core_of(partition)
-    }
-
     /// Port of a core. If all cores share one port, returns `dialed`, the port the client used
     /// before, so that port forwarding works.
     pub(super) fn choose_port(&self, core: CoreId, dialed: u16) -> u16 {

@@ -63,6 +63,7 @@
 #![deny(missing_docs)]
 
 mod address;
+mod admin;
 mod attempt;
 pub mod blocking;
 mod builder;
@@ -100,14 +101,8 @@ mod upgrade;
 mod watch;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use coronet_ring::CoreId;
-use coronet_ring::topology::Command;
-
-use crate::codec::{
-    AdminRequest, ClusterRequest, DeleteBody, GetReply, PutBody, Request, RouteReply, StatsReply,
-};
+use crate::codec::{DeleteBody, GetReply, PutBody, Request};
 
 pub use address::Addresses;
 pub use builder::ClientBuilder;
@@ -184,14 +179,6 @@ impl Client {
     }
 
     /// Data cores, partitions and limits of the node this client connected to first.
-    ///
-    /// ```no_run
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// println!("values of up to {} bytes", client.layout().limits().max_value);
-    /// # Ok(())
-    /// # }
-    /// ```
     pub fn layout(&self) -> Arc<Layout> {
         self.inner.layout()
     }
@@ -204,32 +191,11 @@ impl Client {
 
     /// The topology used for routing, without a request. `None` for a standalone node and for a
     /// [pinned](ClientBuilder::pinned) client.
-    ///
-    /// ```no_run
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// let nodes = client.cached_topology().map_or(1, |topology| topology.nodes.len());
-    /// println!("{nodes} nodes");
-    /// # Ok(())
-    /// # }
-    /// ```
     pub fn cached_topology(&self) -> Option<Topology> {
         self.inner.cluster().view().topology.clone()
     }
 
     /// Fetches the topology from the cluster. `None` for a standalone node.
-    ///
-    /// ```no_run
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// if let Some(topology) = client.topology().await? {
-    ///     for node in &topology.nodes {
-    ///         println!("{} {} alive: {}", node.id, node.address, node.alive);
-    ///     }
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn topology(&self) -> Result<Option<Topology>, ClientError> {
         self.inner.cluster().refresh_topology().await
     }
@@ -445,158 +411,6 @@ impl Client {
     /// ```
     pub fn list_with(&self, prefix: &[u8], options: ListOptions) -> Listing {
         Listing::new(Arc::clone(&self.inner), prefix, options)
-    }
-
-    /// Reads the counters of the node this client connected to first, summed over its cores.
-    ///
-    /// ```no_run
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// for (name, value) in client.stats().await?.counters {
-    ///     println!("{name} {value}");
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn stats(&self) -> Result<StatsReply, ClientError> {
-        self.stats_from(CoreId(0)).await
-    }
-
-    /// Like [`stats`](Client::stats), but sends the request to the given data core. Every core
-    /// returns the counters of the whole node, so this also shows whether a core responds.
-    ///
-    /// ```no_run
-    /// use coronet_ring::CoreId;
-    ///
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// for core in 0..client.layout().cores() {
-    ///     println!("core {core} responds: {}", client.stats_from(CoreId(core)).await.is_ok());
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn stats_from(&self, core: CoreId) -> Result<StatsReply, ClientError> {
-        let options = RequestOptions::default();
-        let replies = self.inner.call(Target::Core(core), &Request::Stats, &options).await?;
-        Ok(StatsReply::decode(&replies.last.body)?)
-    }
-
-    /// Runs an administrative command on the node this client connected to first, and returns the
-    /// command's result as counters.
-    ///
-    /// Use a [pinned](ClientBuilder::pinned) client to choose the node of a cluster. Of the options
-    /// only timeout and retries matter.
-    ///
-    /// ```no_run
-    /// use coronet_net::client::RequestOptions;
-    /// use coronet_net::codec::AdminRequest;
-    ///
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// let result = client.admin(AdminRequest::ScrubNow, &RequestOptions::new()).await?;
-    /// println!("{:?}", result.counters);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn admin(
-        &self,
-        command: AdminRequest<'_>,
-        options: &RequestOptions,
-    ) -> Result<StatsReply, ClientError> {
-        let request = Request::Admin(command);
-        let replies = self.inner.call(Target::Core(CoreId(0)), &request, options).await?;
-        Ok(StatsReply::decode(&replies.last.body)?)
-    }
-
-    /// Returns what the node that this client connected to first knows of its cluster: members,
-    /// keyspaces and topology, as an encoded [`snapshot`](coronet_ring::gossip::snapshot).
-    ///
-    /// ```no_run
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// let view = client.cluster_view().await?;
-    /// println!("{:?}", coronet_ring::gossip::snapshot::decode(&view));
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn cluster_view(&self) -> Result<Vec<u8>, ClientError> {
-        let options = RequestOptions::default();
-        let request = Request::Cluster(ClusterRequest::View);
-        let replies = self.inner.call(Target::Core(CoreId(0)), &request, &options).await?;
-        Ok(replies.last.body)
-    }
-
-    /// Changes the topology of the cluster: begins a change of its placement, or cancels one.
-    /// Returns once the change has begun, not when it has finished.
-    ///
-    /// ```no_run
-    /// use coronet_ring::Epoch;
-    /// use coronet_ring::topology::Command;
-    ///
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// client.change_topology(&Command::Cancel { epoch: Epoch(7) }).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn change_topology(&self, command: &Command) -> Result<(), ClientError> {
-        let mut encoded = Vec::new();
-        command.encode(&mut encoded);
-        let request = Request::Cluster(ClusterRequest::Change(&encoded));
-        let options = RequestOptions::default();
-        self.inner.call(Target::Core(CoreId(0)), &request, &options).await?;
-        Ok(())
-    }
-
-    /// Sends `payload` to a data core, which returns it unchanged. Returns the round-trip time.
-    ///
-    /// ```no_run
-    /// use coronet_ring::CoreId;
-    ///
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// println!("{:?}", client.ping(CoreId(0), b"").await?);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn ping(&self, core: CoreId, payload: &[u8]) -> Result<Duration, ClientError> {
-        let started = Instant::now();
-        let request = Request::Ping(payload);
-        let options = RequestOptions::default();
-        let replies = self.inner.call(Target::Core(core), &request, &options).await?;
-        if replies.last.body != payload {
-            let sent = payload.len();
-            let text = format!("PING reply differs from the {sent} bytes sent: report this bug");
-            return Err(ClientError::Protocol(text));
-        }
-        Ok(started.elapsed())
-    }
-
-    /// Returns the time until any node has responded.
-    pub async fn ping_any(&self) -> Result<Duration, ClientError> {
-        let started = Instant::now();
-        self.inner.call(Target::AnyNode, &Request::Ping(b""), &RequestOptions::default()).await?;
-        Ok(started.elapsed())
-    }
-
-    /// Returns the partition, node and data core that serve a key, according to the node that
-    /// receives the request. For diagnosis: other methods route on their own.
-    ///
-    /// ```no_run
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// let route = client.route(b"key").await?;
-    /// println!("{} on {}", route.partition, route.core);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn route(&self, key: &[u8]) -> Result<RouteReply, ClientError> {
-        self.inner.check_key(key)?;
-        let options = RequestOptions::default();
-        let request = Request::Route { key };
-        let replies = self.inner.call(Target::Key(key), &request, &options).await?;
-        Ok(RouteReply::decode(&replies.last.body)?)
     }
 }
 

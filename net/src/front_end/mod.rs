@@ -439,7 +439,7 @@ impl FrontEnd {
     #[inline]
     pub fn take_counts(&mut self) -> Option<(CommandCounts, BTreeMap<&'static str, Refusals>)> {
         let Connection::Resp(resp) = &mut self.connection else { return None };
-        Some((std::mem::take(&mut resp.counts), resp.take_refusals()))
+        Some(resp.take_counts())
     }
 
     /// Refuses the first request that was not read yet, and closes the connection.

@@ -50,8 +50,6 @@ pub use settings_digest::SettingsDigest;
 pub const PEER_VERSION: u8 = peer_version_of(ClusterVersion::NEWEST);
 /// The version in the frames of handshakes and refusals, which is that of the first cluster version.
 pub const HANDSHAKE_VERSION: u8 = 6;
-/// Default port for other nodes.
-pub const DEFAULT_PEER_PORT: u16 = 4721;
 
 /// Each cluster version has a peer protocol version, which all nodes of such a cluster speak.
 pub const fn peer_version_of(cluster: ClusterVersion) -> u8 {

@@ -6,7 +6,6 @@ use super::retired::to_settled_mark;
 use crate::causality::context::CausalContext;
 use crate::causality::dot::Dot;
 use crate::causality::expiry::Expiry;
-use crate::causality::hlc::Hlc;
 use crate::causality::object::{self, ObjectError, ObjectRef};
 use crate::causality::superseded::SupersededWrites;
 use crate::{Actor, data_types};
@@ -69,19 +68,6 @@ pub fn strip_garbage(object: &ObjectRef<'_>) -> Result<Option<Vec<u8>>, ObjectEr
     Ok(Some(stripped))
 }
 
-/// Whether the copy of a replica that has lost data differs from that of a complete one only by
-/// ghosts: values older than the stable point of which the complete replica has no trace.
-pub fn has_only_extra_ghosts(
-    own: &ObjectRef<'_>,
-    complete: &ObjectRef<'_>,
-    stable_point: Hlc,
-) -> bool {
-    let seen = complete.context();
-    let mut unseen = own.siblings().filter(|sibling| !seen.contains(sibling.dot));
-    unseen.clone().any(|sibling| !sibling.tombstone)
-        && unseen.all(|sibling| sibling.hlc <= stable_point)
-}
-
 /// Like [`drop_ghosts`], but the context no longer covers the dots either. So a merge deletes no
 /// such sibling on a replica that has it, and brings it back from there.
 pub fn forget_siblings(
@@ -124,6 +110,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::causality::hlc::Hlc;
     use crate::causality::update::{Change, apply};
     use crate::{Actor, Conflicts, merge_all, select_visible};
 
@@ -195,15 +182,6 @@ mod tests {
             let merged = merge_all([&left[..], &first]).unwrap().unwrap();
             assert_eq!(decode_object(&merged).siblings().count(), 2);
         }
-    }
-
-    #[test]
-    fn value_newer_than_the_stable_point_is_no_ghost() {
-        let own = apply_all(&[PUT, Change { replace: false, ..PUT }]);
-        let own = decode_object(&own);
-        assert!(has_only_extra_ghosts(&own, &ObjectRef::default(), Hlc(2)));
-        assert!(!has_only_extra_ghosts(&own, &ObjectRef::default(), Hlc(1)));
-        assert!(!has_only_extra_ghosts(&own, &own, Hlc(2)));
     }
 
     fn generate_change() -> impl Strategy<Value = Change<'static>> {

@@ -124,11 +124,6 @@ impl Cycles {
         self.cycle().checked_sub(FETCH_DELAY)
     }
 
-    /// Whether `peer` may have recorded garbage in the [fetchable](Self::fetchable_cycle) cycle.
-    pub fn has_garbage_to_fetch(&self, peer: NodeId) -> bool {
-        self.fetchable_cycle().is_some_and(|due| self.has_garbage_of(peer, due))
-    }
-
     /// Whether `peer` may have recorded garbage in the cycle `due`.
     pub fn has_garbage_of(&self, peer: NodeId, due: Cycle) -> bool {
         let report =

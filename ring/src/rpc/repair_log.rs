@@ -40,11 +40,6 @@ pub struct LogEntry<'a> {
 impl<'a> LogEntry<'a> {
     const HEADER_BYTES: usize = 15;
 
-    #[inline]
-    pub fn encoded_bytes(&self) -> usize {
-        Self::HEADER_BYTES + self.key.len()
-    }
-
     /// Leaves out a key of 64 KiB or more: a listing finds what the log does not explain.
     #[inline(always)]
     pub fn write(&self, into: &mut Vec<u8>) {

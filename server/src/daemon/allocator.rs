@@ -37,8 +37,8 @@ thread_local! {
 /// Makes the allocator retain unused memory; `MIMALLOC_PURGE_DELAY` overrides it.
 ///
 /// Memtables, caches and buffers have fixed budgets and reuse each other's memory within moments.
-/// Memory that went back to the system would return cleared, page fault by page fault: 8 to 15 %
-/// of the cost of a durable write (`docs/decisions/0015-memory-of-a-node.md`).
+/// Memory that went back to the system would return cleared, page fault by page fault
+/// (`docs/decisions/0015-memory-of-a-node.md`).
 ///
 /// Call it before other threads start.
 #[allow(unsafe_code)]

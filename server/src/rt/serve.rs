@@ -10,7 +10,7 @@ use coronet_net::front_end::FrontEndProtocol;
 
 use super::env::RtEnv;
 use crate::node::access::ClientOrigin;
-use crate::node::{ConnId, ConnKind, CoreId, CoreMessage, OutputState};
+use crate::node::{ConnId, ConnKind, CoreMessage, OutputState};
 
 /// Gives the bytes of connections their meaning: a node's core, or an echo in tests.
 ///
@@ -192,10 +192,5 @@ impl RtEnv {
     /// Stops all cores, as [`super::Stopper::stop`] does.
     pub fn stop_all(&self) {
         self.core.process.stop_all();
-    }
-
-    /// Number of cores in this process that exchange messages.
-    pub fn cores(&self) -> CoreId {
-        CoreId(u16::try_from(self.core.process.doorbells.len()).unwrap_or(u16::MAX))
     }
 }

@@ -33,6 +33,7 @@ mod etcd;
 mod generator;
 pub mod histogram;
 pub(crate) mod hosts;
+mod job;
 pub(crate) mod keys;
 mod link;
 mod memcached;

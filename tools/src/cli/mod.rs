@@ -86,7 +86,7 @@ fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
     // A script that sets it would otherwise get other behavior without notice.
     if std::env::var_os("CORONET_COMPAT").is_some() {
         return Err(CliError::usage(
-            "CORONET_COMPAT is no longer supported: unset it, and see docs/UPGRADING.md",
+            "CORONET_COMPAT is no longer supported: unset it, and see docs/operating/OLDER_RELEASES.md",
         ));
     }
     global_options::refuse_unused(options, matches)?;

@@ -9,7 +9,8 @@ use coronet_ring::consensus::{
 };
 use coronet_ring::data_types::MutationError;
 
-use super::command::{INTEGER_ERROR, NewExpiry, ReadReply, Timeout, Update};
+use super::arguments::INTEGER_ERROR;
+use super::command::{NewExpiry, ReadReply, Timeout, Update};
 use super::data_types::{OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, measure_value, name_type};
 use super::rename::NO_KEY_ERROR;
 use super::reply::Encoder;

@@ -3,7 +3,7 @@
 //! The slots only spread the requests of clients. Any node serves any key, so nodes need not agree.
 //! A cluster client is redirected only to tell it of a change, and lists the keys of one share.
 
-use super::command::Arguments;
+use super::arguments::Arguments;
 use super::reply::Encoder;
 use super::table::COMMANDS;
 use super::view::{Endpoint, FindView, NodeView, Topic};

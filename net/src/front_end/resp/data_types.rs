@@ -6,8 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use coronet_ring::consensus::{Action, Condition};
 use coronet_ring::data_types::{DataType, Selection};
 
+use super::arguments::Arguments;
 use super::atomic::WriteReply;
-use super::command::{Arguments, Command, build_conditional, decode_scan_options};
+use super::command::Command;
+use super::decode::{build_conditional, decode_scan_options};
 use super::glob;
 use super::mutate::MutateTask;
 use super::reply::Encoder;

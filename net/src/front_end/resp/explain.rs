@@ -1,6 +1,6 @@
 //! `CORONET.EXPLAIN command…` runs a command and returns its explanation beside its reply.
 
-use super::command::Arguments;
+use super::arguments::Arguments;
 use super::reply::Encoder;
 use crate::report::Explanation;
 

@@ -1,6 +1,6 @@
 //! INFO: the figures of Valkey that have a meaning here, under its names.
 
-use super::command::Arguments;
+use super::arguments::Arguments;
 use super::view::{FindView, NodeView, Topic};
 
 /// The Redis version reported to clients, which choose their features by it.

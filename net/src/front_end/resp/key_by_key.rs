@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use coronet_ring::consensus::{Batch, Draft};
 
+use super::arguments::Arguments;
 use super::atomic::{AtomicStep, BatchTask, write_overflow};
-use super::command::{self, Arguments, Command, ManyKeys};
+use super::command::{Command, ManyKeys};
+use super::decode::decode_command;
 use super::key_writes::KeyWrites;
 use super::reply::Encoder;
 use super::task::MAX_COLLECTED_BYTES;
@@ -73,7 +75,7 @@ impl KeyByKey {
     ) -> Result<Self, String> {
         let (mut plans, mut group, mut is_read) = (Vec::new(), Vec::new(), Vec::new());
         for (at, queued) in commands.iter().enumerate() {
-            let command = command::decode(queued.arguments(), now);
+            let command = decode_command(queued.arguments(), now);
             is_read.push(command.as_ref().is_ok_and(Command::is_read));
             match command {
                 Ok(Command::Session) | Err(_) => group.push((at, Vec::new())),

@@ -1,6 +1,6 @@
 //! AUTH, and what a client may send before it.
 
-use super::command::Arguments;
+use super::arguments::Arguments;
 use crate::codec::Credentials;
 use crate::limits::PRE_HELLO_MAX_FRAME_BYTES;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use coronet_ring::key_hash;
 
-use super::command::{Arguments, SYNTAX_ERROR};
+use super::arguments::{Arguments, SYNTAX_ERROR};
 use super::reply::Encoder;
 
 /// A negative count repeats members, so only these bound the reply.

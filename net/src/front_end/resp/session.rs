@@ -2,7 +2,7 @@
 
 use coronet_ring::KeyspaceId;
 
-use super::command::Arguments;
+use super::arguments::Arguments;
 use super::info::{REDIS_VERSION, format_info};
 use super::login::RespLogin;
 use super::reply::Encoder;

@@ -9,9 +9,11 @@ use coronet_ring::consensus::{
 };
 
 use super::NodeState;
+use super::arguments::Arguments;
 use super::atomic::{AtomicStep, AtomicWrite, BatchTask, WriteReply};
-use super::command::{self, Arguments, Command, ManyKeys, ReadReply};
+use super::command::{Command, ManyKeys, ReadReply};
 use super::data_types::TypedCommand;
+use super::decode::{decode_command, find_name};
 use super::key_by_key::KeyByKey;
 use super::reply::Encoder;
 use super::script::Caller;
@@ -131,7 +133,7 @@ impl Transaction {
         command: Option<&Command<'_>>,
         max_bytes: usize,
     ) -> Result<(), String> {
-        let name = command::find_name(args)?;
+        let name = find_name(args)?;
         if REFUSED_COMMANDS.contains(&name) {
             return Err(format!(
                 "UNSUPPORTED ERR {name} is not allowed in a transaction: send it outside"
@@ -227,7 +229,7 @@ impl Transaction {
         let commands = self.commands.iter().map(QueuedCommand::arguments);
         let steps = commands.zip(0..).map(|(args, at)| {
             let mut out = Vec::new();
-            match command::decode(args, now) {
+            match decode_command(args, now) {
                 Ok(Command::Session) => session.execute_command(args, node, &mut out),
                 Ok(mut command) => {
                     command.set_seed(|| node.context.now << 14 | at);
@@ -250,7 +252,7 @@ impl Transaction {
     ) -> Result<Vec<Vec<u8>>, String> {
         self.check_length(MAX_STEPS)?;
         let (key, keyspace, is_resp3) = (self.find_batch_key(), session.keyspace, session.is_resp3);
-        let decode = |args| command::decode(args, node.context.now / 1000);
+        let decode = |args| decode_command(args, node.context.now / 1000);
         let commands = self.commands.iter().map(QueuedCommand::arguments);
         // The node leaves the rights of a call with Lua to the front end.
         let has_lua = commands.clone().any(|args| matches!(decode(args), Ok(Command::Script(_))));

@@ -63,10 +63,13 @@ fn stable_point_moves_back_only_with_all_clocks() {
 #[test]
 fn garbage_is_fetched_unless_the_peer_reports_none() {
     let mut cluster = start_cluster(10, 0);
-    assert!(cluster[0].has_garbage_to_fetch(NodeId(2)));
+    assert!(cluster[0].has_garbage_of(NodeId(2), cluster[0].fetchable_cycle().unwrap()));
     for expected in [true, true, false] {
         run_cycle(&mut cluster, [0, 0]);
-        assert_eq!(cluster[0].has_garbage_to_fetch(NodeId(2)), expected);
+        assert_eq!(
+            cluster[0].has_garbage_of(NodeId(2), cluster[0].fetchable_cycle().unwrap()),
+            expected
+        );
     }
 }
 

@@ -1,23 +1,14 @@
 //! The names under which clients and operators see the counters (`docs/internals/PROTOCOL.md`,
 //! "STATS").
 
+use coronet_lsm::EngineStats;
 use coronet_lsm::histogram::Histogram;
 use coronet_lsm::stats::LEVELS;
-use coronet_lsm::{EngineStats, KeyspaceId};
 
 use crate::node::amplification::Usage;
-use crate::node::counters::{ClientBytes, ClientStats, CoreStats};
+use crate::node::counters::{ClientStats, CoreStats};
 
 impl CoreStats {
-    /// These counters lack what clients have written, so the engine's figures stand in for it.
-    pub fn to_named_counters(&self) -> Vec<(String, u64)> {
-        let guess = |(id, stats): (&KeyspaceId, &EngineStats)| {
-            (*id, ClientBytes { written: stats.user_bytes, live: stats.last_level_bytes })
-        };
-        let keyspaces = self.keyspaces.iter().map(guess).collect();
-        self.name_counters(&ClientStats { keyspaces, ..ClientStats::default() })
-    }
-
     pub(in crate::node) fn name_counters(&self, clients: &ClientStats) -> Vec<(String, u64)> {
         let mut named = NamedCounters::default();
         self.node.fields().for_each(|(name, value)| named.push("node", name, value));
@@ -165,7 +156,7 @@ mod tests {
         stats.engine.wal_bytes = 5;
         let copy = stats.clone();
         stats.add(&copy);
-        let named = stats.to_named_counters();
+        let named = stats.name_counters(&ClientStats::default());
         let get = |name: &str| named.iter().find(|(n, _)| n == name).map(|(_, value)| *value);
         assert_eq!(get("node.puts"), Some(2));
         assert_eq!(get("node.bytes_sent"), Some(14));

@@ -49,7 +49,7 @@ impl<E: NodeEnv> Shard<E> {
         self.inner
             .connections
             .remove_connection(conn)
-            .map(|mut conn| conn.take_input())
+            .map(|mut conn| conn.input.take())
             .unwrap_or_default()
     }
 
@@ -122,9 +122,9 @@ impl<E: NodeEnv> Shard<E> {
     /// An upload that the shell has had no buffer for does not count as stalled.
     pub fn on_input_delayed(&self, id: ConnId) {
         if let Some(mut conn) = self.inner.connections.table().get(id)
-            && conn.upload_bytes() > 0
+            && conn.input.upload_bytes() > 0
         {
-            conn.record_progress(self.inner.context.env().now());
+            conn.input.record_progress(self.inner.context.env().now());
         }
     }
 

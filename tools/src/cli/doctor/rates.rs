@@ -9,7 +9,7 @@ use super::tuning::Remark;
 /// Microseconds of CPU time per unit of work.
 const COSTS: &str = include_str!("../../../../perf/results/costs.json");
 const REPLICAS: f64 = 3.0;
-/// Per write and replica. The sum is the write amplification of `perf/results/large_overwrite.md`.
+/// Per write and replica. The sum is the write amplification of `perf/large_tree/overwrite.py`.
 const WAL_KIB: f64 = 1.2;
 const TABLE_KIB: f64 = 6.1;
 /// A write can wait for the running sync and then for its own, and should take at most 2 ms.

@@ -4,9 +4,11 @@ use coronet_ring::consensus::{Draft, ScriptAccess, ScriptCall, ScriptForm, Scrip
 
 use super::{Rewrite, SECOND_KEY_REASON};
 use crate::TypedValue;
+use crate::front_end::resp::arguments::Arguments;
 use crate::front_end::resp::atomic::AtomicStep;
-use crate::front_end::resp::command::{self, Arguments, Command};
+use crate::front_end::resp::command::Command;
 use crate::front_end::resp::data_types::measure_value;
+use crate::front_end::resp::decode::{decode_command, find_name};
 use crate::front_end::resp::reply::Encoder;
 use crate::front_end::resp::table::COMMANDS;
 use crate::front_end::resp::transaction::{REFUSED_COMMANDS, to_atomic_step};
@@ -65,7 +67,7 @@ impl ScriptHost {
             ("PING" | "ECHO", 2) => encoder.write_bulk(args.get(1)),
             (name, _) if REFUSED_COMMANDS.contains(&name) => return Err(refuse()),
             (name, _) if COMMANDS.iter().all(|spec| spec.name != name) => return Err(refuse()),
-            _ => match command::decode(args, self.now / 1000) {
+            _ => match decode_command(args, self.now / 1000) {
                 Ok(mut command) => {
                     self.check_command(&command, args)?;
                     command.set_seed(|| self.seed);
@@ -74,7 +76,7 @@ impl ScriptHost {
                         _ => self.run_step(&to_atomic_step(command).ok_or_else(refuse)?, encoder),
                     }
                 }
-                Err(_) if command::find_name(args).is_err() => encoder.write_error(COUNT_ERROR),
+                Err(_) if find_name(args).is_err() => encoder.write_error(COUNT_ERROR),
                 Err(text) => encoder.write_error(&text),
             },
         }

@@ -2,8 +2,8 @@
 
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite, Draft};
 
+use crate::front_end::resp::arguments::Arguments;
 use crate::front_end::resp::atomic::{AtomicWrite, WriteReply};
-use crate::front_end::resp::command::Arguments;
 use crate::front_end::resp::data_types::WRONG_TYPE_ERROR;
 use crate::front_end::resp::reply::Encoder;
 use crate::front_end::resp::sample::Sample;

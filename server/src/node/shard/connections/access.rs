@@ -137,7 +137,7 @@ impl<E: NodeEnv> AccessControl<E> {
     pub(super) fn close_session(&self, conn: &Connection) {
         let is_unexplained =
             conn.session.as_ref().is_some_and(|session| session.is_unexplained.get());
-        if is_unexplained && conn.has_received_input() && conn.hand_over.is_none() {
+        if is_unexplained && conn.input.has_ever_received() && conn.hand_over.is_none() {
             let user = conn.pending_login.as_ref().map_or("", |login| &login.user_name);
             self.log_failed_login(conn, user, "the client sent requests without a login");
         }

@@ -1,62 +1,37 @@
-//! Buffers, limits and timeouts of one client connection. Knows nothing about operations.
+//! One client connection: its state, its output, and the limits at which it pauses. Knows nothing about operations.
 
 use std::task::Waker;
-use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::frame::PartialFrame;
 use coronet_net::front_end::FrontEnd;
-use coronet_net::{ErrorCode, Op, ReplyHeader, RequestFlags, RequestHeader};
+use coronet_net::{ErrorCode, ReplyHeader};
 
 use super::access::{ClientSession, PendingLogin};
-use super::batches::MAX_BATCH_BYTES;
 use super::explain::PendingExplanation;
 use super::holdup::Holdup;
+use super::in_flight::InFlight;
+use super::input::Input;
 use super::read_ahead::ReadAhead;
 use super::rests::RestState;
+use super::timeouts::Timeout;
+use crate::node::CoreId;
 use crate::node::monitor::ReplyGroup;
-use crate::node::overload::expected_size::ExpectedSize;
 use crate::node::shard::config::Limits;
 use crate::node::shard::error::{RequestError, write_error};
-use crate::node::shard::request::MAX_CHECKPOINT_READ_BYTES;
-use crate::node::{CoreId, ReplyAddress};
 
 /// Buffers above 64 KiB are freed once they are empty, so that an idle connection does not hold the
 /// memory of its largest value.
-const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
+pub(super) const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
 
 /// Requests and replies from this size on are admitted by their bytes, smaller ones by their number.
 pub(in crate::node::shard) const MIN_LARGE_BYTES: usize = 32 << 10;
 
-/// A client has stalled if, for this long, it has neither read all its output nor sent 32 KiB of its
-/// upload.
-const STALL_TIME: Duration = Duration::from_secs(1);
-
-/// Fits the metrics of a node with many cores and keyspaces.
-const EXPECTED_REPORT_BYTES: usize = 2 << 20;
-
-/// Each 32 KiB received extends the timeout of an incomplete frame by 1 s.
-const MIN_BYTES_PER_SECOND: usize = 32 << 10;
-
-/// Why a connection is closed without a protocol error.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Timeout {
-    Hello,
-    PartialFrame,
-    Idle,
-}
-
 #[derive(Debug)]
 pub(in crate::node::shard) struct Connection {
-    /// An incomplete frame, or everything received while paused.
-    input: Vec<u8>,
-    /// The admitted length of the incomplete request at the start of `input`; 0 for a small one.
-    upload_bytes: usize,
+    pub input: Input,
     /// A refused upload of the binary protocol.
     pub skipped_frame: Option<PartialFrame>,
-    progressed_at: Nanos,
-    /// Its upload has lost its reservation, and other clients may take the room of its buffers.
-    is_stalled: bool,
     /// Follows `input`.
     pub read_ahead: ReadAhead,
     /// Reply frames that the shell or the front end has not taken yet.
@@ -90,34 +65,23 @@ pub(in crate::node::shard) struct Connection {
     pub(super) counted_bytes: usize,
     /// The same for the total of the stalled connections.
     pub(super) counted_stalled_bytes: usize,
-    in_flight: usize,
-    in_flight_bytes: usize,
-    /// Estimated size of the next reply to a pending GET or LIST.
-    expected_reply: ExpectedSize,
+    pub in_flight: InFlight,
     /// The paused state that the shell knows.
     reported_pause: bool,
-    opened: Nanos,
-    /// Arrival of the oldest input that is not executed yet.
-    arrived: Nanos,
-    has_received_input: bool,
+    pub(super) opened: Nanos,
     /// Replies written since the shell took the output.
     reply_groups: Vec<ReplyGroup>,
     /// One entry per explained request in flight.
     pub(super) explanations: Vec<PendingExplanation>,
     /// Tasks that wait for space in the output.
     blocked_writers: Vec<Waker>,
-    /// When the incomplete frame at the start of `input` began to arrive.
-    partial_since: Option<Nanos>,
 }
 
 impl Connection {
     pub fn new(now: Nanos) -> Self {
         Connection {
-            input: Vec::new(),
-            upload_bytes: 0,
+            input: Input::new(now),
             skipped_frame: None,
-            progressed_at: now,
-            is_stalled: false,
             read_ahead: ReadAhead::Off,
             output: Vec::new(),
             front_end: None,
@@ -137,17 +101,12 @@ impl Connection {
             sending_bytes: 0,
             counted_bytes: 0,
             counted_stalled_bytes: 0,
-            in_flight: 0,
-            in_flight_bytes: 0,
-            expected_reply: ExpectedSize::default(),
+            in_flight: InFlight::default(),
             reported_pause: false,
             opened: now,
-            arrived: now,
-            has_received_input: false,
             reply_groups: Vec::new(),
             explanations: Vec::new(),
             blocked_writers: Vec::new(),
-            partial_since: None,
         }
     }
 
@@ -173,23 +132,23 @@ impl Connection {
         self.output.extend_from_slice(welcome);
     }
 
-    /// Whether the client still has to log in. Its first error then closes the connection.
     #[inline]
     pub fn is_redis(&self) -> bool {
         self.front_end.as_ref().is_some_and(|front_end| front_end.is_redis())
     }
 
+    /// Whether the client still has to log in. Its first error then closes the connection.
     pub fn is_anonymous(&self) -> bool {
         self.session.as_deref().is_some_and(ClientSession::is_anonymous)
     }
 
     pub(super) fn is_full(&self, limits: &Limits) -> bool {
-        self.in_flight >= limits.max_in_flight
+        self.in_flight.count() >= limits.max_in_flight
             || (self.is_out_of_bytes(limits) && !self.holdup.is_refusing())
     }
 
     fn is_out_of_bytes(&self, limits: &Limits) -> bool {
-        self.in_flight_bytes >= limits.max_in_flight_bytes
+        self.in_flight.bytes() >= limits.max_in_flight_bytes
             || self.output.len() >= limits.max_output_bytes
     }
 
@@ -197,7 +156,7 @@ impl Connection {
     /// pipeline to wait.
     pub(super) fn check_holdup(&mut self, limits: &Limits, now: Nanos) -> bool {
         if self.front_end.is_none() && self.is_out_of_bytes(limits) {
-            return self.holdup.extend(now, self.is_stalled);
+            return self.holdup.extend(now, self.input.is_stalled());
         }
         if self.input.is_empty() && self.skipped_frame.is_none() && self.read_ahead.is_off() {
             self.holdup.end();
@@ -232,70 +191,33 @@ impl Connection {
     /// Requests that are not executed yet, and replies that are not sent yet.
     pub(super) fn measure_buffers(&self) -> usize {
         let frames = self.front_end.as_ref().map_or(0, |front_end| front_end.frames_len());
-        let input = self.input.len().max(if self.is_stalled { 0 } else { self.upload_bytes });
-        input + self.read_ahead.bytes() + frames + self.output_len() + self.sending_bytes
+        self.input.measure_reserved()
+            + self.read_ahead.bytes()
+            + frames
+            + self.output_len()
+            + self.sending_bytes
     }
 
     /// Requests that have arrived behind those in flight, from a client that reads its replies.
     pub(super) fn measure_waiting_input(&self) -> usize {
-        let is_served = self.in_flight > 0 || self.has_output();
+        let is_served = self.in_flight.count() > 0 || self.has_output();
         let is_reading = self.output_len() + self.sending_bytes < MIN_LARGE_BYTES;
-        if is_served && is_reading && !self.is_stalled { self.input.len() } else { 0 }
-    }
-
-    pub fn has_partial_request(&self) -> bool {
-        self.partial_since.is_some()
-    }
-
-    pub fn upload_bytes(&self) -> usize {
-        self.upload_bytes
-    }
-
-    pub fn reserve_upload(&mut self, bytes: usize, now: Nanos) {
-        self.upload_bytes = bytes;
-        self.record_progress(now);
-    }
-
-    pub fn finish_upload(&mut self) {
-        self.upload_bytes = 0;
-    }
-
-    /// Call before the bytes are buffered.
-    pub fn record_upload_progress(&mut self, bytes: usize, now: Nanos) {
-        if self.input.len() % MIN_LARGE_BYTES + bytes >= MIN_LARGE_BYTES {
-            self.record_progress(now);
-        }
-    }
-
-    pub fn record_progress(&mut self, now: Nanos) {
-        self.progressed_at = now;
-        if std::mem::take(&mut self.is_stalled) {
-            // The upload has to be admitted again.
-            self.upload_bytes = self.upload_bytes.min(self.input.len());
-        }
-    }
-
-    pub(super) fn is_stalled(&self) -> bool {
-        self.is_stalled
+        if is_served && is_reading && !self.input.is_stalled() { self.input.len() } else { 0 }
     }
 
     /// Whether the input is only the start of an upload, from a client that would read a refusal.
     pub(super) fn has_only_upload(&self, limits: &Limits) -> bool {
-        self.has_partial_request()
-            && (1..=self.upload_bytes).contains(&self.input.len())
+        self.input.is_only_upload()
             && self.output_len() + self.sending_bytes < MIN_LARGE_BYTES
             && !self.is_paused(limits)
     }
 
     pub(super) fn check_progress(&mut self, now: Nanos) {
-        if self.reported_pause && self.in_flight > 0 && self.sending_bytes == 0 {
+        if self.reported_pause && self.in_flight.count() > 0 && self.sending_bytes == 0 {
             // The client waits for the node.
-            self.record_progress(now);
-        } else if self.counted_bytes >= MIN_LARGE_BYTES
-            && now.since(self.progressed_at) >= STALL_TIME
-        {
-            self.is_stalled = true;
-            self.input.shrink_to(2 * self.input.len());
+            self.input.record_progress(now);
+        } else if self.counted_bytes >= MIN_LARGE_BYTES {
+            self.input.check_stall(now);
         }
     }
 
@@ -310,7 +232,7 @@ impl Connection {
     pub fn can_accept_translated(&self, limits: &Limits) -> bool {
         self.can_accept_input(limits)
             || (self.can_accept_requests(limits)
-                && self.in_flight == 0
+                && self.in_flight.count() == 0
                 && self.output_len() <= limits.max_buffered_bytes
                 && self.front_end.as_deref().is_some_and(|front_end| !front_end.has_output()))
     }
@@ -327,22 +249,6 @@ impl Connection {
         start + self.translated_len() > MAX_IDLE_BUFFER_BYTES
     }
 
-    /// What a request is expected to hold until it has its reply, and the reply until it is sent.
-    /// A WATCH may wait for a second without any data, so its page counts only once it is there.
-    pub fn estimate_cost(&self, header: &RequestHeader, frame_bytes: usize) -> usize {
-        let reply_bytes = match header.op {
-            Op::Put if header.flags.contains(RequestFlags::LINEARIZABLE) => {
-                self.expected_reply.bytes()
-            }
-            Op::Get | Op::List => self.expected_reply.bytes(),
-            Op::MultiGet => MAX_BATCH_BYTES,
-            Op::Report => EXPECTED_REPORT_BYTES,
-            Op::Checkpoint => MAX_CHECKPOINT_READ_BYTES,
-            _ => 0,
-        };
-        frame_bytes.saturating_add(reply_bytes)
-    }
-
     pub fn can_accept_requests(&self, limits: &Limits) -> bool {
         !self.is_closing
             && self.hand_over.is_none()
@@ -351,34 +257,10 @@ impl Connection {
             && !self.is_full(limits)
     }
 
-    /// Deadlines count from `now`, or from the arrival of older input that still waits.
-    pub fn record_arrival(&mut self, now: Nanos) {
-        self.has_received_input = true;
-        if self.input.is_empty() {
-            self.arrived = now;
-        }
-    }
-
-    pub fn restart_deadlines(&mut self, now: Nanos) {
-        self.arrived = now;
-    }
-
-    pub(super) fn has_received_input(&self) -> bool {
-        self.has_received_input
-    }
-
-    pub fn arrived(&self) -> Nanos {
-        self.arrived
-    }
-
     /// Drops the input of a closing connection.
     pub fn buffer_input(&mut self, bytes: &[u8]) {
         if !self.is_closing {
-            if self.upload_bytes > self.input.capacity() && !self.is_stalled {
-                // The last piece of an upload can come with the start of the next request.
-                self.input.reserve(self.upload_bytes + MIN_LARGE_BYTES - self.input.len());
-            }
-            self.input.extend_from_slice(bytes);
+            self.input.append(bytes);
         }
     }
 
@@ -387,7 +269,7 @@ impl Connection {
         let text = format!(
             "the pipeline is too long: {} bytes of requests wait behind unread replies and were \
              not executed; read replies while you send, or raise memory.client_buffers",
-            self.take_input().len() + self.read_ahead.bytes()
+            self.input.take().len() + self.read_ahead.bytes()
         );
         self.read_ahead = ReadAhead::Discarding;
         self.has_ended = true;
@@ -401,7 +283,7 @@ impl Connection {
     /// See `Shard::dismiss_clients`. Returns whether the connection now closes.
     pub fn dismiss(&mut self) -> bool {
         // A connection that is closing may have dropped replies.
-        if !self.takes_dismissal || self.in_flight > 0 || self.is_closing {
+        if !self.takes_dismissal || self.in_flight.count() > 0 || self.is_closing {
             return false;
         }
         let error = RequestError::shutting_down();
@@ -416,55 +298,10 @@ impl Connection {
         !self.input.is_empty() || front_end.is_some_and(|front_end| front_end.has_frames())
     }
 
-    /// Takes the buffered input; [`Self::return_input`] returns the rest.
-    pub fn take_input(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.input)
-    }
-
-    /// Returns the input without its first `used` bytes.
-    pub fn return_input(&mut self, mut input: Vec<u8>, used: usize, now: Nanos) {
-        if self.is_closing || used >= input.len() {
-            input.clear();
-            if input.capacity() > MAX_IDLE_BUFFER_BYTES {
-                input = Vec::new();
-            }
-        } else if used > 0 {
-            input.drain(..used);
-            // A few bytes of the next request must not retain the buffer of a large one.
-            input.shrink_to(2 * input.len().max(2 * MAX_IDLE_BUFFER_BYTES));
-            // The remaining input counts from now. Otherwise the arrival time of a connection whose
-            // input is never empty would never advance.
-            self.arrived = now;
-        }
-        self.input = input;
-    }
-
-    /// `is_partial`: the input starts with an incomplete frame. `is_new`: that frame has begun
-    /// since the last call.
-    pub fn record_partial_frame(&mut self, is_partial: bool, is_new: bool, now: Nanos) {
-        self.partial_since = match (is_partial, self.partial_since) {
-            (false, _) => None,
-            (true, Some(since)) if !is_new => Some(since),
-            (true, _) => Some(now),
-        };
-    }
-
-    pub(super) fn start_request(&mut self, cost: usize) {
-        self.in_flight += 1;
-        self.in_flight_bytes += cost;
-    }
-
-    /// `cost` must equal the value passed to [`Self::start_request`].
-    pub(super) fn finish_request(&mut self, cost: usize) {
-        assert!(self.in_flight > 0, "a reply without a request in flight");
-        self.in_flight -= 1;
-        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(cost);
-    }
-
-    pub(super) fn record_reply_size(&mut self, to: &ReplyAddress, bytes: usize) {
-        if to.op == Op::Get.to_u8() || to.op == Op::List.to_u8() || to.route.is_linearizable() {
-            self.expected_reply.record(bytes);
-        }
+    /// Puts back what [`Input::take`] has taken, without its first `used` bytes.
+    pub fn return_input(&mut self, input: Vec<u8>, used: usize, now: Nanos) {
+        let used = if self.is_closing { input.len() } else { used };
+        self.input.put_back(input, used, now);
     }
 
     /// The latency of a request ends when the shell takes the output: replies that leave together
@@ -479,14 +316,6 @@ impl Connection {
 
     pub(super) fn take_reply_groups(&mut self) -> impl Iterator<Item = ReplyGroup> + '_ {
         self.reply_groups.drain(..)
-    }
-
-    pub fn in_flight(&self) -> usize {
-        self.in_flight
-    }
-
-    pub(super) fn in_flight_bytes(&self) -> usize {
-        self.in_flight_bytes
     }
 
     /// Whether the paused state differs from the one last reported to the shell.
@@ -530,31 +359,6 @@ impl Connection {
         self.blocked_writers.drain(..).for_each(Waker::wake);
     }
 
-    /// The timeout that the client has exceeded. Time that it waits for this node does not count.
-    pub(super) fn check_timeouts(&self, limits: &Limits, now: Nanos) -> Option<Timeout> {
-        if self.is_closing || self.hand_over.is_some() || !self.read_ahead.is_off() {
-            return None;
-        }
-        if (!self.has_greeted || self.is_anonymous())
-            && now.since(self.opened) >= limits.hello_timeout
-        {
-            return Some(Timeout::Hello);
-        }
-        let extra = Duration::from_secs((self.input.len() / MIN_BYTES_PER_SECOND) as u64);
-        let allowed = limits.frame_timeout + extra;
-        if self.partial_since.is_some_and(|since| now.since(since) >= allowed) {
-            return Some(Timeout::PartialFrame);
-        }
-        let is_idle = self.in_flight == 0 && !self.has_output() && self.input.is_empty();
-        if !limits.idle_timeout.is_zero()
-            && is_idle
-            && now.since(self.arrived) >= limits.idle_timeout
-        {
-            return Some(Timeout::Idle);
-        }
-        None
-    }
-
     /// Passes the replies in the output to the front end, if there is one.
     pub fn translate_replies(&mut self, wall_micros: u64) {
         if let Some(front_end) = &mut self.front_end {
@@ -572,7 +376,7 @@ impl Connection {
             Timeout::Hello | Timeout::Idle => self.is_closing = true,
         }
         self.has_ended = true;
-        self.record_partial_frame(false, false, Nanos(0));
+        self.input.record_partial_frame(false, false, Nanos(0));
         true
     }
 }
@@ -580,28 +384,6 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.blocked_writers.drain(..).for_each(Waker::wake);
-    }
-}
-
-impl RequestError {
-    pub(super) fn from_timeout(timeout: Timeout, limits: &Limits) -> Self {
-        match timeout {
-            Timeout::Hello => {
-                let limit = limits.hello_timeout;
-                let text = format!("no HELLO received within {limit:?}: send it after connecting");
-                Self::new(ErrorCode::HelloRequired, text)
-            }
-            Timeout::PartialFrame => {
-                let limit = limits.frame_timeout;
-                let text = format!("the frame was incomplete after {limit:?}: check the network");
-                Self::new(ErrorCode::BadFrame, text)
-            }
-            Timeout::Idle => {
-                let limit = limits.idle_timeout;
-                let text = format!("the connection was idle for {limit:?}: connect again");
-                Self::new(ErrorCode::DeadlineExceeded, text)
-            }
-        }
     }
 }
 

@@ -69,7 +69,7 @@ impl<E: NodeEnv> Explainer<E> {
             && owner != self.context.me()
         {
             let detail = format!("from {} to {owner}, which owns the key", self.context.me());
-            let elapsed = request.now.since(conn.arrived());
+            let elapsed = request.now.since(conn.input.arrived());
             explanation.steps.push(new_step(
                 elapsed,
                 "forward",

@@ -1,8 +1,9 @@
 //! The client connections of a data core, and what is recorded about their requests.
 //!
-//! [`Connections`] owns the open connections (`table`, `connection`), their logins (`access`), the
-//! results that their MULTI_GETs have collected (`batches`), the load shedder, the `monitor` and
-//! the explanations (`explain`). It admits requests and sends their replies (`reply`), also through
+//! [`Connections`] owns the open connections (`table`), each a `connection` with its `input`, its
+//! requests `in_flight` and its `timeouts`. It also owns their logins (`access`), the results that
+//! their MULTI_GETs have collected (`batches`), the load shedder, the `monitor` and the
+//! explanations (`explain`). It admits requests and sends their replies (`reply`), also through
 //! `proxies`, and executes none. Of the store it knows only the keyspaces.
 //!
 //! Invariants: a pending request counts as in flight until it has its reply or its connection
@@ -13,6 +14,8 @@ mod batches;
 mod connection;
 mod explain;
 mod holdup;
+mod in_flight;
+mod input;
 mod known_users;
 mod monitor;
 mod pauses;
@@ -21,6 +24,7 @@ mod read_ahead;
 mod reply;
 mod rests;
 mod table;
+mod timeouts;
 
 pub(super) use batches::{KeyBatch, KeyResult, MAX_BATCH_BYTES, combine_acks};
 pub(super) use connection::{Connection, MIN_LARGE_BYTES};
@@ -51,6 +55,7 @@ use pauses::Pauses;
 use proxies::Proxies;
 pub(super) use proxies::{PROXY_CONN, ProxyReply};
 use table::ConnectionTable;
+use timeouts::check_timeouts;
 
 pub(super) struct Connections<E: NodeEnv> {
     context: Rc<Context<E>>,
@@ -244,7 +249,8 @@ impl<E: NodeEnv> Connections<E> {
             count(&self.context.counters().connections_evicted);
             let evicted = self.context.counters().connections_evicted.get();
             if let Some(conn) = conn.filter(|_| evicted.is_power_of_two()) {
-                let state = if conn.is_stalled() { "had stalled for 1 s" } else { "was active" };
+                let state =
+                    if conn.input.is_stalled() { "had stalled for 1 s" } else { "was active" };
                 let bytes = conn.counted_bytes;
                 self.context.env().log(&format!(
                     "the buffers of clients have exceeded memory.client_buffers; closed a \
@@ -268,7 +274,7 @@ impl<E: NodeEnv> Connections<E> {
         if let Some(access) = self.access.get() {
             access.close_session(&conn);
         }
-        if conn.in_flight() > 0 {
+        if conn.in_flight.count() > 0 {
             self.batches.drop_batches(id);
         }
         Some(conn)
@@ -289,7 +295,7 @@ impl<E: NodeEnv> Connections<E> {
             if reject_failed_login(conn, now) {
                 return self.table.mark_dirty(conn, id);
             }
-            let Some(timeout) = conn.check_timeouts(self.context.limits(), now) else { return };
+            let Some(timeout) = check_timeouts(&conn, self.context.limits(), now) else { return };
             count(&self.context.counters().connections_timed_out);
             if conn.end_front_end(timeout, self.context.env().wall_micros()) {
                 return self.table.mark_dirty(conn, id);

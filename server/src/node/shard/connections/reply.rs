@@ -86,7 +86,7 @@ impl<E: NodeEnv> Connections<E> {
     /// Replicas refuse reads of large values, so the next ones of the connection wait for their window.
     pub fn expect_large_reply(&self, to: &ReplyAddress) {
         if let Some(mut conn) = self.table.get(to.conn).filter(|_| to.op == Op::Get.to_u8()) {
-            conn.record_reply_size(to, 2 * MIN_LARGE_BYTES);
+            conn.in_flight.record_reply_size(to, 2 * MIN_LARGE_BYTES);
         }
     }
 

@@ -111,7 +111,7 @@ impl ConnectionTable {
         let bytes = conn.measure_buffers();
         let previous = std::mem::replace(&mut conn.counted_bytes, bytes);
         self.buffered_bytes.update(|total| total - previous + bytes);
-        let stalled = if conn.is_stalled() && bytes >= MIN_LARGE_BYTES { bytes } else { 0 };
+        let stalled = if conn.input.is_stalled() && bytes >= MIN_LARGE_BYTES { bytes } else { 0 };
         let previous = std::mem::replace(&mut conn.counted_stalled_bytes, stalled);
         self.stalled_bytes.update(|total| total - previous + stalled);
     }
@@ -159,8 +159,8 @@ impl ConnectionTable {
     /// Removes a connection; replies to its requests in flight are dropped.
     pub(super) fn remove(&self, id: ConnId) -> Option<Connection> {
         let conn = self.open.borrow_mut().remove(&id)?;
-        self.in_flight.set(self.in_flight.get() - conn.in_flight());
-        self.in_flight_bytes.update(|total| total - conn.in_flight_bytes());
+        self.in_flight.set(self.in_flight.get() - conn.in_flight.count());
+        self.in_flight_bytes.update(|total| total - conn.in_flight.bytes());
         self.buffered_bytes.update(|total| total - conn.counted_bytes);
         self.stalled_bytes.update(|total| total - conn.counted_stalled_bytes);
         Some(*conn)
@@ -191,7 +191,7 @@ impl ConnectionTable {
     }
 
     pub fn start_request(&self, conn: &mut Connection, cost: usize) {
-        conn.start_request(cost);
+        conn.in_flight.start_request(cost);
         self.in_flight.set(self.in_flight.get() + 1);
         self.in_flight_bytes.update(|total| total + cost);
     }
@@ -203,8 +203,8 @@ impl ConnectionTable {
         reply_to: &ReplyAddress,
         bytes: usize,
     ) {
-        conn.finish_request(reply_to.cost);
-        conn.record_reply_size(reply_to, bytes);
+        conn.in_flight.finish_request(reply_to.cost);
+        conn.in_flight.record_reply_size(reply_to, bytes);
         self.in_flight.set(self.in_flight.get() - 1);
         self.in_flight_bytes.update(|total| total - reply_to.cost);
         self.mark_dirty(conn, reply_to.conn);

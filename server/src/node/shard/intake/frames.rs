@@ -106,7 +106,7 @@ impl<E: NodeEnv> Intake<E> {
                 GroupEnd::Invalid(error) => at += self.reject_frame(conn, &error),
             }
         }
-        conn.record_partial_frame(partial, at > 0, now);
+        conn.input.record_partial_frame(partial, at > 0, now);
         // The shell may end a read with a skipped frame although more input waits.
         if at == bytes.len() && at > skipped && conn.read_ahead.is_off() {
             conn.holdup.record_empty_input();
@@ -225,14 +225,14 @@ impl<E: NodeEnv> Intake<E> {
             conn: id,
             request_id: frame.header.request_id,
             op: frame.header.op.to_u8(),
-            arrived: conn.arrived(),
-            cost: conn.estimate_cost(&frame.header, received.bytes.len()),
+            arrived: conn.input.arrived(),
+            cost: conn.in_flight.estimate_cost(&frame.header, received.bytes.len()),
             route: Default::default(),
             tag: RequestTag::default(),
         };
         let deadline_us = frame.header.deadline_us;
         let mut reply = self.context.new_reply(reply_to, deadline_us);
-        let is_admitted_upload = received.bytes.len() == conn.upload_bytes();
+        let is_admitted_upload = received.bytes.len() == conn.input.upload_bytes();
         if !is_admitted_upload
             && conn.try_refuse_held_up(self.connections.table().current_limits(), deadline_us)
         {

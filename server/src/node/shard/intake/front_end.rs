@@ -93,7 +93,7 @@ impl<E: NodeEnv> Intake<E> {
             }
             let frames = front_end.take_frames();
             if front_end.is_streaming() {
-                conn.restart_deadlines(now);
+                conn.input.restart_deadlines(now);
             }
             // One buffer for all connections stays in the processor's cache.
             let shares_buffer = conn.output.is_empty();
@@ -118,7 +118,7 @@ impl<E: NodeEnv> Intake<E> {
             let is_partial = front_end.has_partial_request();
             let is_closed = front_end.is_closed();
             conn.has_ended |= is_closed;
-            conn.record_partial_frame(is_partial, at > 0, now);
+            conn.input.record_partial_frame(is_partial, at > 0, now);
         }
         at
     }

@@ -129,8 +129,8 @@ impl<E: NodeEnv> Intake<E> {
         self.stalls.detect(now);
         let Some(mut conn) = self.connections.table().get(id) else { return };
         add(&self.context.counters().bytes_received, bytes.len() as u64);
-        conn.record_arrival(now);
-        conn.record_upload_progress(bytes.len(), now);
+        conn.input.record_arrival(now);
+        conn.input.record_upload_progress(bytes.len(), now);
         conn.is_held = !self.startup.is_over();
         if !conn.read_ahead.is_off() {
             conn.read_ahead.push(bytes);
@@ -152,7 +152,7 @@ impl<E: NodeEnv> Intake<E> {
 
     fn execute_buffered(&self, conn: &mut Connection, id: ConnId, now: Nanos) {
         if conn.has_input() && conn.can_accept_requests(self.connections.table().current_limits()) {
-            let input = conn.take_input();
+            let input = conn.input.take();
             let used = self.execute_input(conn, id, &input, now);
             conn.return_input(input, used, now);
         }
@@ -161,8 +161,8 @@ impl<E: NodeEnv> Intake<E> {
     /// Continues a pipeline that was read ahead, with at most one further chunk.
     #[cold]
     fn execute_read_ahead(&self, conn: &mut Connection, id: ConnId, now: Nanos) {
-        conn.restart_deadlines(now);
-        conn.record_partial_frame(false, false, now);
+        conn.input.restart_deadlines(now);
+        conn.input.record_partial_frame(false, false, now);
         self.execute_buffered(conn, id, now);
         if conn.can_execute_input(self.connections.table().current_limits()) {
             let chunk = conn.read_ahead.take_chunk();
@@ -189,9 +189,9 @@ impl<E: NodeEnv> Intake<E> {
                 Some(_) => self.execute_translated(conn, id, &bytes[at..], now),
             };
             if at > 0 {
-                conn.finish_upload();
+                conn.input.finish_upload();
             }
-            if !conn.has_partial_request() || self.admit_upload(conn, &bytes[at..], now) {
+            if !conn.input.has_partial_request() || self.admit_upload(conn, &bytes[at..], now) {
                 break;
             }
             refused_uploads += 1;
@@ -256,7 +256,7 @@ impl<E: NodeEnv> Intake<E> {
         let before = into.len();
         conn.translate_replies(self.engine.wall_micros_at(now));
         conn.drain_output(into);
-        conn.record_progress(now);
+        conn.input.record_progress(now);
         if let Some(front_end) = &mut conn.front_end {
             self.resp.count_commands(front_end);
         }
@@ -277,7 +277,7 @@ impl<E: NodeEnv> Intake<E> {
         }
         let limits = self.connections.table().current_limits();
         let is_done = conn.has_ended
-            && conn.in_flight() == 0
+            && conn.in_flight.count() == 0
             && !conn.read_ahead.is_buffering()
             && conn.can_accept_requests(limits);
         OutputState {

@@ -22,18 +22,18 @@ impl<E: NodeEnv> Intake<E> {
             Some(front_end) => front_end.measure_partial_request(),
             None => frame.as_ref().map_or(0, |frame| frame.bytes),
         };
-        if bytes < MIN_LARGE_BYTES || bytes <= conn.upload_bytes() || conn.is_anonymous() {
+        if bytes < MIN_LARGE_BYTES || bytes <= conn.input.upload_bytes() || conn.is_anonymous() {
             return true;
         }
         let deadline_us = frame.as_ref().map_or(0, |frame| frame.deadline_us);
         // A Redis command or a chunked body announces its length in steps.
-        let has_begun = conn.upload_bytes() > 0;
+        let has_begun = conn.input.upload_bytes() > 0;
         let table = self.connections.table();
         if !conn.try_refuse_held_up(table.current_limits(), deadline_us)
-            && table.has_room_for(bytes - conn.upload_bytes())
+            && table.has_room_for(bytes - conn.input.upload_bytes())
             && (has_begun || self.requests.try_admit_upload(bytes, deadline_us, now))
         {
-            conn.reserve_upload(bytes, now);
+            conn.input.reserve_upload(bytes, now);
             return true;
         }
         self.refuse_upload(conn, start);
@@ -51,8 +51,8 @@ impl<E: NodeEnv> Intake<E> {
     #[cold]
     fn drop_upload(&self, id: ConnId) {
         let Some(mut conn) = self.connections.table().get(id) else { return };
-        let (input, now) = (conn.take_input(), self.context.env().now());
-        conn.finish_upload();
+        let (input, now) = (conn.input.take(), self.context.env().now());
+        conn.input.finish_upload();
         self.refuse_upload(&mut conn, &input);
         let used = self.execute_input(&mut conn, id, &input, now);
         conn.return_input(input, used, now);

@@ -1,5 +1,8 @@
+use std::time::Duration;
+
 use coronet_net::front_end::{FrontEndConfig, FrontEndProtocol, ReadContext};
 
+use super::super::timeouts::check_timeouts;
 use super::*;
 
 fn from_seconds(seconds: u64) -> Nanos {
@@ -10,18 +13,18 @@ fn from_seconds(seconds: u64) -> Nanos {
 fn connection_times_out_only_while_it_waits_for_the_client() {
     let limits = Limits { idle_timeout: Duration::from_secs(60), ..Limits::default() };
     let mut conn = Connection::new(from_seconds(0));
-    assert_eq!(conn.check_timeouts(&limits, from_seconds(9)), None);
-    assert_eq!(conn.check_timeouts(&limits, from_seconds(10)), Some(Timeout::Hello));
+    assert_eq!(check_timeouts(&conn, &limits, from_seconds(9)), None);
+    assert_eq!(check_timeouts(&conn, &limits, from_seconds(10)), Some(Timeout::Hello));
     conn.has_greeted = true;
-    conn.record_partial_frame(true, false, from_seconds(10));
-    conn.record_partial_frame(true, false, from_seconds(39));
-    assert_eq!(conn.check_timeouts(&limits, from_seconds(39)), None);
-    assert_eq!(conn.check_timeouts(&limits, from_seconds(40)), Some(Timeout::PartialFrame));
-    conn.record_partial_frame(false, false, from_seconds(40));
-    conn.start_request(10);
-    assert_eq!(conn.check_timeouts(&limits, from_seconds(100)), None);
-    conn.finish_request(10);
-    assert_eq!(conn.check_timeouts(&limits, from_seconds(100)), Some(Timeout::Idle));
+    conn.input.record_partial_frame(true, false, from_seconds(10));
+    conn.input.record_partial_frame(true, false, from_seconds(39));
+    assert_eq!(check_timeouts(&conn, &limits, from_seconds(39)), None);
+    assert_eq!(check_timeouts(&conn, &limits, from_seconds(40)), Some(Timeout::PartialFrame));
+    conn.input.record_partial_frame(false, false, from_seconds(40));
+    conn.in_flight.start_request(10);
+    assert_eq!(check_timeouts(&conn, &limits, from_seconds(100)), None);
+    conn.in_flight.finish_request(10);
+    assert_eq!(check_timeouts(&conn, &limits, from_seconds(100)), Some(Timeout::Idle));
 }
 
 #[test]
@@ -34,15 +37,15 @@ fn each_limit_pauses_input_until_there_is_room() {
     };
     let mut conn = Connection::new(from_seconds(0));
     assert!(!conn.report_pause(&limits));
-    conn.start_request(1);
-    conn.start_request(1);
+    conn.in_flight.start_request(1);
+    conn.in_flight.start_request(1);
     assert!(conn.has_pause_changed(&limits) && conn.report_pause(&limits));
-    conn.finish_request(1);
+    conn.in_flight.finish_request(1);
     assert!(conn.has_pause_changed(&limits) && !conn.report_pause(&limits));
-    conn.start_request(200);
-    conn.finish_request(1);
+    conn.in_flight.start_request(200);
+    conn.in_flight.finish_request(1);
     assert!(conn.is_full(&limits));
-    conn.finish_request(200);
+    conn.in_flight.finish_request(200);
     conn.output.extend_from_slice(&[0; 10]);
     assert!(conn.is_full(&limits));
     let mut out = Vec::new();
@@ -69,24 +72,24 @@ fn replies_that_wait_for_earlier_ones_take_room() {
 fn requests_on_a_busy_connection_count_from_their_own_arrival() {
     let mut conn = Connection::new(from_seconds(0));
     for second in 1..60 {
-        conn.record_arrival(from_seconds(second));
+        conn.input.record_arrival(from_seconds(second));
         conn.buffer_input(b"the end of a frame, and the start of the next");
-        let input = conn.take_input();
+        let input = conn.input.take();
         conn.return_input(input, 20, from_seconds(second));
-        assert_eq!(conn.arrived(), from_seconds(second));
+        assert_eq!(conn.input.arrived(), from_seconds(second));
     }
-    let input = conn.take_input();
+    let input = conn.input.take();
     conn.return_input(input, 0, from_seconds(90));
-    assert_eq!(conn.arrived(), from_seconds(59), "nothing was executed");
+    assert_eq!(conn.input.arrived(), from_seconds(59), "nothing was executed");
 }
 
 #[test]
 fn unused_input_is_returned_unless_closing() {
     let mut conn = Connection::new(from_seconds(0));
     conn.buffer_input(b"abcdef");
-    let input = conn.take_input();
+    let input = conn.input.take();
     conn.return_input(input, 4, from_seconds(5));
-    assert_eq!(conn.take_input(), b"ef");
+    assert_eq!(conn.input.take(), b"ef");
     conn.is_closing = true;
     conn.buffer_input(b"x");
     assert!(!conn.has_input());
@@ -96,7 +99,7 @@ fn unused_input_is_returned_unless_closing() {
 #[test]
 fn input_in_the_turn_that_opens_the_connection_is_noticed() {
     let mut conn = Connection::new(from_seconds(1));
-    assert!(!conn.has_received_input());
-    conn.record_arrival(from_seconds(1));
-    assert!(conn.has_received_input());
+    assert!(!conn.input.has_ever_received());
+    conn.input.record_arrival(from_seconds(1));
+    assert!(conn.input.has_ever_received());
 }

@@ -3,25 +3,26 @@
 use coronet_ring::consensus::Condition;
 use coronet_ring::key_hash;
 
-use super::atomic::AtomicWrite;
-use super::cluster::Share;
-use super::command::{Command, ManyKeys};
-use super::data_types::TypedCommand;
-use super::empty_key::encode_miss;
-use super::flush::FlushTask;
-use super::keys::KeysTask;
-use super::rename::RenameTask;
-use super::requests::{Requests, WriteOptions};
-use super::scan::{KeyCount, Scan};
-use super::script::{Caller, ScriptCommand};
-use super::select::{SelectTask, list_databases};
-use super::sets::CombineTask;
-use super::task::{ManyTask, Task};
-use super::update::UpdateTask;
-use super::view::Topic;
-use super::{MAX_COMMAND_REQUESTS, NodeState, RespConnection};
+use super::RespConnection;
 use crate::Quorum;
 use crate::codec::PutBody;
+use crate::front_end::resp::NodeState;
+use crate::front_end::resp::atomic::AtomicWrite;
+use crate::front_end::resp::cluster::Share;
+use crate::front_end::resp::command::{Command, ManyKeys};
+use crate::front_end::resp::data_types::TypedCommand;
+use crate::front_end::resp::empty_key::encode_miss;
+use crate::front_end::resp::flush::FlushTask;
+use crate::front_end::resp::keys::KeysTask;
+use crate::front_end::resp::rename::RenameTask;
+use crate::front_end::resp::requests::{Requests, WriteOptions};
+use crate::front_end::resp::scan::{KeyCount, Scan};
+use crate::front_end::resp::script::{Caller, ScriptCommand};
+use crate::front_end::resp::select::{SelectTask, list_databases};
+use crate::front_end::resp::sets::CombineTask;
+use crate::front_end::resp::task::{ManyTask, Task};
+use crate::front_end::resp::update::UpdateTask;
+use crate::front_end::resp::view::Topic;
 
 impl RespConnection {
     /// Appends the first requests of a command. The error is the encoded reply of one that has none.
@@ -51,7 +52,7 @@ impl RespConnection {
             passes_lifetimes: self.passes_lifetimes,
             keyspace: self.session.keyspace,
         };
-        let first_id = self.queue.next_id() * MAX_COMMAND_REQUESTS;
+        let first_id = self.pipeline.next_request_id();
         let find_order = || (node.find_order)(self.session.keyspace);
         let task = match command {
             Command::Read { key: [], .. }

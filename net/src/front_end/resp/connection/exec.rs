@@ -1,25 +1,27 @@
-//! What a connection does with its [transaction](super::transaction): it queues the commands, and
+//! What a connection does with its transaction: it queues the commands, and
 //! starts them at EXEC.
 
 use coronet_ring::key_hash;
 
-use super::command::{self, Arguments, Command};
-use super::key_by_key::Part;
-use super::reply::Encoder;
-use super::script::{Caller, ScriptCommand};
-use super::task::Task;
-use super::transaction::{QUEUED, Transaction};
-use super::{MAX_PIPELINED_SCRIPTS, NodeState, PendingCommand, RespConnection, table};
+use super::RespConnection;
 use crate::front_end::queue::KeyUse;
+use crate::front_end::resp::arguments::Arguments;
+use crate::front_end::resp::command::Command;
+use crate::front_end::resp::decode::decode_command;
+use crate::front_end::resp::key_by_key::Part;
+use crate::front_end::resp::reply::Encoder;
+use crate::front_end::resp::script::{Caller, ScriptCommand};
+use crate::front_end::resp::transaction::{QUEUED, Transaction};
+use crate::front_end::resp::{NodeState, table};
 
 impl RespConnection {
     pub(super) fn queue_command(&mut self, args: Arguments<'_>, now: u64, output: &mut Vec<u8>) {
-        let command = command::decode(args, now).ok();
+        let command = decode_command(args, now).ok();
         let sizes = command.iter().try_for_each(|command| self.check_sizes(command));
         let Some(transaction) = &mut self.session.transaction else { return };
         let max_bytes = self.command_limits.command;
         match sizes.and_then(|()| transaction.queue_command(args, command.as_ref(), max_bytes)) {
-            Ok(()) => self.queue.push_reply(output, |out| out.extend_from_slice(QUEUED)),
+            Ok(()) => self.pipeline.push_reply(output, |out| out.extend_from_slice(QUEUED)),
             Err(error) => {
                 transaction.abort();
                 self.name = table::find_label(&args.read_keyword(0));
@@ -38,8 +40,8 @@ impl RespConnection {
         let Some(mut transaction) = self.session.transaction.take() else { return true };
         self.name = "EXEC";
         if let Some(key) = transaction.find_batch_key() {
-            if self.keys.has_conflict(key_hash(key), KeyUse::Update, false)
-                || (transaction.needs_runner() && self.queue.len() >= MAX_PIPELINED_SCRIPTS)
+            if self.pipeline.has_conflict(key_hash(key), KeyUse::Update, false)
+                || (transaction.needs_runner() && !self.pipeline.has_room_for_script())
             {
                 self.session.transaction = Some(transaction);
                 return false;
@@ -50,13 +52,12 @@ impl RespConnection {
             }
             match transaction.build_batch(&mut self.session, node).map(Box::new) {
                 Ok(batch) => {
-                    let (id, is_next) = (self.queue.next_id(), self.queue.is_empty());
+                    let (id, is_next) = (self.pipeline.next_request_id(), self.pipeline.is_empty());
                     let command = Command::Batch { key, batch };
                     let is_started = self.start_command(command, false, node, frames, output);
                     if is_next
                         && transaction.has_only_confirmations(output)
-                        && let Some(PendingCommand { task: Task::Batch(batch), .. }) =
-                            self.queue.get_mut(id)
+                        && let Some(batch) = self.pipeline.find_batch(id)
                     {
                         batch.confirmations.append(output);
                     }
@@ -75,7 +76,7 @@ impl RespConnection {
                 return true;
             }
         };
-        while self.queue.is_empty() {
+        while self.pipeline.is_empty() {
             let mut reply = Vec::new();
             let is_started = match run.start_part(now, self.session.is_resp3) {
                 Some(Part::Command(args)) => self.run_command(args, node, frames, &mut reply),
@@ -84,13 +85,13 @@ impl RespConnection {
                 }
                 None => {
                     let is_resp3 = self.session.is_resp3;
-                    self.queue
+                    self.pipeline
                         .push_reply(output, |out| run.write_reply(&mut Encoder { out, is_resp3 }));
                     return true;
                 }
             };
             debug_assert!(is_started, "a command waits although none is pending");
-            if self.queue.is_empty() {
+            if self.pipeline.is_empty() {
                 run.finish_part(vec![reply]);
             }
         }
