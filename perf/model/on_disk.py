@@ -4,7 +4,7 @@
     perf/model/on_disk.py COSTS.json [DIR] [--cluster NODESxDATA+CONTROL]... [--slice DIVISOR]
 
 COSTS.json is the output of `run.py`; DIR (target/release) has coronet and coronet-sim. All times are virtual, so
-the report does not depend on this machine. Takes about 30 CPU minutes and 8 GiB of memory. To look for a
+the report does not depend on this machine. Takes about 10 minutes on two cores and 16 GiB of memory. To look for a
 cluster, try slices first: they have a part of its cores, keys and requests, and its whole disk.
 """
 
@@ -15,10 +15,12 @@ import pathlib
 import re
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
+import machine
 from record import record_output
 
 RECORD_BYTES = 24 + 1024
@@ -32,12 +34,8 @@ RATE = 1_000_000
 PARTITIONS = 4096
 DISK_MB = 32_000
 SEEDS = (1, 2)
-# For a p99 of about 2, 5 and 10 ms.
-CLUSTERS = ["3x96+16", "3x50+10", "3x40+8"]
-ONE_NODE = (
-    "--nodes 1 --control-cores 0 --data-cores 8 --keys 400000 --cache 2MiB --memtable 4MiB --disk-bandwidth 2000"
-)
-COLD_READ_RATE = 20_000
+# For a p99 of about 2 and 10 ms.
+CLUSTERS = ["3x96+16", "3x40+8"]
 
 
 @dataclass
@@ -78,16 +76,6 @@ def format_disk(window: Any) -> str:
     return f"{window['disk_reads']:,.0f} | {read:.0f}, {written:.0f}"
 
 
-def print_reads_beside_writes() -> None:
-    peak = simulate(f"{ONE_NODE} --read-percent 0 --aging-millis 1000 --millis 1000")["rate"]
-    print(f"## Cold reads beside writes\n\n`coronet sim load {ONE_NODE}` has a peak of {peak:,.0f} writes/s.\n")
-    print("| requests/s | reads, % | GET p99, ms | disk reads/s | MB/s read, written |\n|---|---|---|---|---|")
-    for rate in (COLD_READ_RATE, COLD_READ_RATE + round(peak / 2)):
-        percent = round(100 * COLD_READ_RATE / rate)
-        window = simulate(f"{ONE_NODE} --rate {rate} --read-percent {percent} --aging-millis 1000 --millis 3000")
-        print(f"| {window['rate']:,.0f} | {percent} | {format_p99(window, 'get')} | {format_disk(window)} |")
-
-
 def print_clusters(clusters: list[Cluster], divisor: int) -> None:
     title = "A million writes per second" + (f", of which 1/{divisor} is simulated" if divisor > 1 else "")
     print(f"## {title}\n\nThe first row is `coronet sim load {clusters[0].format_options(divisor)}`.\n")
@@ -96,10 +84,10 @@ def print_clusters(clusters: list[Cluster], divisor: int) -> None:
         " | busiest data, control core | per node: disk reads/s | MB/s read, written | MB/s from peers |"
     )
     print("|---" * 11 + "|")
-    windows = []
-    for cluster, seed in itertools.product(clusters, SEEDS):
-        window = simulate(f"{cluster.format_options(divisor)} --seed {seed}")
-        windows.append(window)
+    runs = list(itertools.product(clusters, SEEDS))
+    with ThreadPoolExecutor(len(SEEDS)) as pool:
+        windows = list(pool.map(simulate, [f"{it.format_options(divisor)} --seed {seed}" for it, seed in runs]))
+    for (cluster, seed), window in zip(runs, windows, strict=True):
         print(
             f"| {cluster} | {seed} | {window['rate']:,.0f} | {window['failed']} | {window['in_flight']}"
             f" | {format_p99(window, 'put')} | {window['micros_per_request']:.0f}"
@@ -120,8 +108,6 @@ if __name__ == "__main__":
     parser.add_argument("--slice", type=int, default=1)
     args = parser.parse_args()
     with record_output("on_disk"):
-        print(f"# Data on disk, simulated\n\n- `perf/model/on_disk.py {args.costs}`")
+        print(f"# Data on disk, simulated\n\n- {machine.build()}\n- `perf/model/on_disk.py {args.costs}`")
         print("- Uniform keys with 1 KiB, N = 3 in three racks, R = W = 2, sloppy quorums, durable writes\n")
         print_clusters(args.cluster or [parse_cluster(text) for text in CLUSTERS], args.slice)
-        if not args.cluster:
-            print_reads_beside_writes()

@@ -34,10 +34,8 @@ ADAPTED: dict[str, object] = {
     # Until they are compiled, three nodes on one CPU miss the default timeouts.
     "read_request_timeout": "10s",
     "write_request_timeout": "10s",
-}
-COMMIT_LOGS: dict[str, dict[str, object]] = {
-    "periodic": {"commitlog_sync": "periodic", "commitlog_sync_period": "10s"},
-    "batch": {"commitlog_sync": "batch"},
+    # Syncs a write before the reply, as the other stores do.
+    "commitlog_sync": "batch",
 }
 # The options of the release for Java 17, with its smallest recommended heap.
 JVM_OPTIONS = (
@@ -78,20 +76,18 @@ class Cassandra:
         self.java, self.java_version = install.find_java()
         self.jars = install.install_cassandra()
         self.main_jar = next(self.jars.glob("cassandra-all-*.jar"))
+        self.name = f"Cassandra {self.main_jar.stem.removeprefix('cassandra-all-')}"
         self.jemalloc = install.install_conda("libjemalloc") / "lib/libjemalloc.so.2"
 
-    def describe(self) -> list[str]:
-        return [
-            f"Cassandra: {self.main_jar.stem} on {self.java_version}, with jemalloc, the Corretto crypto provider,"
-            f" its own hints for the JIT compiler and `{JVM_OPTIONS}`",
-            f"Cassandra, from its cassandra_latest.yaml: `{json.dumps(RECOMMENDED)}`",
-            f"Cassandra, adapted to this run: `{json.dumps(self.adapted)}`, {TOKENS_PER_NODE} evenly spaced tokens per"
-            " node, no compression of the table. Its row cache and chunk cache are off, as by default.",
-        ]
+    def describe(self) -> str:
+        return (
+            f"{self.name} runs on {self.java_version}, with jemalloc and the settings that it recommends for new"
+            " clusters (`perf/peers/cassandra.py`). Requests are prepared, and each goes to a replica."
+        )
 
-    def start(self, server: servers.Server, commit_log: str) -> None:
+    def start(self, server: servers.Server) -> None:
         for node, port in enumerate(servers.PORTS):
-            settings = build_settings(node) | self.adapted | COMMIT_LOGS[commit_log]
+            settings = build_settings(node) | self.adapted
             self.write_files(server.get_directory(port), settings)
             server.launch(self.java, "@options", port, {"LD_PRELOAD": str(self.jemalloc)})
 
@@ -106,7 +102,7 @@ class Cassandra:
 
         server.wait_until(is_ready, "the nodes of Cassandra did not start or meet", START_TIMEOUT_SECONDS)
         addresses = ",".join(f"127.0.0.1:{port}" for port in servers.PORTS)
-        server.options = server.load_options = f"--cassandra {addresses}"
+        server.options = f"--cassandra {addresses}"
 
     def write_files(self, directory: Path, settings: dict[str, object]) -> None:
         directory.mkdir(exist_ok=True)

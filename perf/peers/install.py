@@ -1,4 +1,4 @@
-"""Installs pinned versions of the peers into target/peers, and finds or builds the example programs."""
+"""Installs pinned versions of the peers into target/peers."""
 
 import os
 import platform
@@ -14,12 +14,10 @@ CONDA_VERSIONS = {
     "etcd": "3.4.16",
     "kvrocks": "2.14.0",
     "libjemalloc": "5.3.0",
-    "redis-server": "8.8.0",
     "valkey-server": "9.1.0",
 }
 POM = Path(__file__).with_name("pom.xml")
 COPY_DEPENDENCIES = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
-EXAMPLES = ("bare_responder", "bare_replica")
 
 
 def run_tool(tool: str, arguments: Sequence[str | Path], purpose: str) -> None:
@@ -47,12 +45,6 @@ def install_conda(package: str) -> Path:
     return install_once(PREFIX / package, pinned, "micromamba", [*options, "--prefix", PREFIX / package, pinned])
 
 
-def add_to_path(program: str) -> None:
-    """A program that is on PATH already takes precedence."""
-    if not shutil.which(program):
-        os.environ["PATH"] += os.pathsep + str(install_conda(program) / "bin")
-
-
 def install_cassandra() -> Path:
     """Returns the directory of the jars."""
     jars = PREFIX / "cassandra"
@@ -70,16 +62,3 @@ def find_java() -> tuple[str, str]:
             if version.partition(" ")[2].startswith("17"):
                 return java, version
     sys.exit("Cassandra 5.0 is measured on Java 17: install it, and put it on PATH or set JAVA_HOME")
-
-
-def find_examples(build: Path) -> Path:
-    """Returns a directory with the programs `EXAMPLES`."""
-    given = os.environ.get("EXAMPLES")
-    directory = Path(given).resolve() if given else build / "examples"
-    if all((directory / name).exists() for name in EXAMPLES):
-        return directory
-    if given:
-        sys.exit(f"{directory} must have {' and '.join(EXAMPLES)}: correct EXAMPLES, or unset it to build them")
-    targets = [f"--example={name}" for name in EXAMPLES]
-    run_tool("cargo", ["build", "--release", "--package=coronet-server", *targets], "build the floor")
-    return REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target") / "release/examples"

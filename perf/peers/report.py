@@ -1,82 +1,79 @@
-"""Tables and verdicts. `results[operation][server]` lists the reports of `coronet bench`, one per round."""
+"""The table and the chart of all comparisons."""
 
-import collections
-import operator
 import statistics
+from collections.abc import Sequence
+from dataclasses import dataclass
+from html import escape
 
-CORONET = "Coronet"
-# Above this load the generator limits a closed loop.
-SATURATED_PERCENT = 90
-FIGURES = {
-    "throughput": lambda report: report["throughput"],
-    "CPU per request": lambda report: report["server"]["micros_per_request"],
-    "requests per CPU second": lambda report: 1e6 / report["server"]["micros_per_request"],
-    "p99": lambda report: (report["get"] or report["put"])["service_us"]["p99"],
-    "server busy": lambda report: report["server"]["percent"],
-    "generator busy": lambda report: report["generator"]["percent"],
-}
-RELATIONS = {"at most": operator.le, "at least": operator.ge, "below": operator.lt}
-# Each column has the format of its cells.
-MEDIAN_COLUMNS = {
-    "throughput": "{:,.0f}/s",
-    "CPU per request": "{:,.2f} us",
-    "p99": "{:,.0f} us",
-    "server busy": "{:.0f} %",
-    "generator busy": "{:.0f} %",
-}
-RATIO_COLUMNS = ("throughput", "requests per CPU second", "p99")
-
-# Requires that Coronet's `figure`, divided by that of `peer`, is in `relation` to `limit`.
-Aim = collections.namedtuple("Aim", "operation figure peer relation limit")
+CHART_WIDTH = 760
+LABEL_WIDTH = 250
+BAR_WIDTH = 340
+BAR_HEIGHT = 16
+ROW_HEIGHT = 48
+HEAD_HEIGHT = 34
+UNSETTLED = " †"
 
 
-def compute_median(reports, figure):
-    return statistics.median(map(FIGURES[figure], reports))
+@dataclass(frozen=True)
+class Rates:
+    """Requests per CPU second of all processes of a store, in each turn."""
+
+    turns: list[float]
+    has_jit_settled: bool = True
+
+    @property
+    def median(self) -> float:
+        return statistics.median(self.turns)
+
+    def __str__(self) -> str:
+        spread = f"{format_rate(min(self.turns))} to {format_rate(max(self.turns))}"
+        return f"{format_rate(self.median)} ({spread}){'' if self.has_jit_settled else UNSETTLED}"
 
 
-def compute_ratios(servers, peer, figure):
-    """Returns Coronet's figure divided by that of `peer`, for each round."""
-    pick = FIGURES[figure]
-    return [pick(ours) / pick(theirs) for ours, theirs in zip(servers[CORONET], servers[peer])]
+@dataclass(frozen=True)
+class Comparison:
+    request: str
+    ours: Rates
+    peer: str
+    theirs: Rates
 
 
-def format_table(heads, rows):
+@dataclass(frozen=True)
+class Part:
+    comparisons: list[Comparison]
+    # The method, one sentence or paragraph each.
+    facts: list[str]
+
+
+def format_rate(rate: float) -> str:
+    return f"{float(f'{rate:.3g}'):,.0f}"
+
+
+def format_table(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     return "\n".join("| " + " | ".join(row) + " |" for row in [heads, ["---"] * len(heads), *rows])
 
 
-def format_servers(servers):
-    rows = []
-    for name, reports in servers.items():
-        medians = [cell.format(compute_median(reports, figure)) for figure, cell in MEDIAN_COLUMNS.items()]
-        ratios = [f"{statistics.median(compute_ratios(servers, name, figure)):.2f}" for figure in RATIO_COLUMNS]
-        rows.append([name, *medians, *ratios])
-    return format_table(["", *MEDIAN_COLUMNS, *(f"{figure}, ours / theirs" for figure in RATIO_COLUMNS)], rows)
-
-
-def judge_aim(aim, results):
-    servers = results[aim.operation]
-    ratios = compute_ratios(servers, aim.peer, aim.figure)
-    median = statistics.median(ratios)
-    is_met = RELATIONS[aim.relation]
-    verdict = "met" if is_met(median, aim.limit) else "**missed**"
-    if len({is_met(ratio, aim.limit) for ratio in ratios}) > 1:
-        verdict += ", but not in every round"
-    generator_percent = max(compute_median(servers[name], "generator busy") for name in (CORONET, aim.peer))
-    if aim.figure == "throughput" and generator_percent > SATURATED_PERCENT:
-        verdict = "undecided: the generator was the limit"
-    return [
-        f"{aim.operation}, {aim.figure}",
-        aim.peer,
-        f"{aim.relation} {aim.limit}",
-        f"{median:.2f} ({min(ratios):.2f} to {max(ratios):.2f})",
-        verdict,
+def format_comparisons(comparisons: list[Comparison]) -> str:
+    rows = [
+        [it.request, str(it.ours), it.peer, str(it.theirs), f"{it.ours.median / it.theirs.median:.1f}"]
+        for it in comparisons
     ]
+    return format_table(["requests per CPU second", "Coronet", "peer", "theirs", "ours / theirs"], rows)
 
 
-def format_report(title, facts, results, aims):
-    parts = [f"# {title}", "\n".join(f"- {fact}" for fact in facts)]
-    for operation, servers in results.items():
-        parts += [f"## {operation}", format_servers(servers)]
-    heads = ["figure", "peer", "aim, ours / theirs", "median (least to most)", "verdict"]
-    parts += ["## Aims", format_table(heads, [judge_aim(aim, results) for aim in aims])]
-    return "\n\n".join(parts)
+def draw_chart(comparisons: list[Comparison]) -> str:
+    """Returns an SVG with a pair of bars per comparison. Each pair has its own scale."""
+    shapes = ['<text x="10" y="20" font-weight="bold">Requests of 1 KiB per CPU second of all nodes</text>']
+    for row, it in enumerate(comparisons):
+        top = HEAD_HEIGHT + row * ROW_HEIGHT
+        shapes.append(f'<text x="10" y="{top + BAR_HEIGHT + 5}">{escape(it.request)}</text>')
+        bars = [("Coronet", it.ours.median, "#2166ac"), (it.peer, it.theirs.median, "#999")]
+        for line, (name, rate, color) in enumerate(bars):
+            y = top + line * (BAR_HEIGHT + 2)
+            width = round(BAR_WIDTH * rate / max(it.ours.median, it.theirs.median))
+            shapes.append(f'<rect x="{LABEL_WIDTH}" y="{y}" width="{width}" height="{BAR_HEIGHT}" fill="{color}"/>')
+            label = f"{escape(name)}: {format_rate(rate)}"
+            shapes.append(f'<text x="{LABEL_WIDTH + width + 6}" y="{y + BAR_HEIGHT - 4}">{label}</text>')
+    size = f'width="{CHART_WIDTH}" height="{HEAD_HEIGHT + len(comparisons) * ROW_HEIGHT}"'
+    head = f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="13">'
+    return "\n".join([head, f'<rect {size} fill="white"/>', *shapes, "</svg>", ""])

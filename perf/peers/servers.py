@@ -35,9 +35,8 @@ class Server:
         self.stop_signal = signal.SIGTERM
         # The processes whose CPU time counts.
         self.pids = []
-        # Options of `coronet bench` for all runs, and for storing the keys (None: it stores nothing).
+        # Options of `coronet bench` for all runs.
         self.options = ""
-        self.load_options: str | None = ""
 
     def __enter__(self):
         self.wait_for_ports()
@@ -145,7 +144,6 @@ def has_succeeded(program: pathlib.Path, arguments: str) -> bool:
 
 def start_coronet(server, build, nodes=1, environment=None):
     server.spawn(build / "coronetd", f"dev --nodes {nodes} --data-dir data --port {PORT}", PORT, environment)
-    server.options = "--durability durable"
     if nodes == 1:
         return
     for port in PORTS:
@@ -153,55 +151,22 @@ def start_coronet(server, build, nodes=1, environment=None):
         server.wait_until(lambda: has_succeeded(build / "coronet", probe), "the nodes did not meet")
     parent = server.pids[0]
     server.pids = pathlib.Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
-    server.load_options = "--durability durable --strict --w all"
-    server.options += " --strict --r 2 --w 2"
+    server.options = "--strict"
 
 
-def start_bare_responder(server, examples, coronet_get):
-    """Uses the sizes of requests and replies in the report `coronet_get`."""
-    request = round(coronet_get["request_bytes"])
-    reply = round(coronet_get["reply_bytes"])
-    server.spawn(examples / "bare_responder", f"{PORT} {request} {reply}")
-    server.options = f"--raw {ADDRESS} --raw-request {request} --raw-reply {reply}"
-    server.load_options = None
-
-
-def start_redis(server, fsync=None, has_replica=False):
-    """`fsync` is the policy of the AOF; None disables persistence."""
-    persistence = f"--appendonly yes --appendfsync {fsync}" if fsync else "--appendonly no"
-    # Without a value, --save disables snapshots.
-    common = f"--bind 127.0.0.1 {persistence} --repl-diskless-sync-delay 0 --save"
-    server.spawn("redis-server", f"--port {PORT} {common}")
-    server.options = f"--resp {ADDRESS}"
-    if has_replica:
-        server.spawn("redis-server", f"--port {PORTS[1]} --replicaof 127.0.0.1 {PORT} {common}", PORTS[1])
-        server.wait_until(has_online_replica, "the replica of Redis did not connect")
-        server.options += " --wait 1"
-    server.load_options = server.options
-
-
-def has_online_replica():
+def is_serving_resp() -> bool:
     with socket.create_connection(("127.0.0.1", PORT)) as connection:
-        connection.sendall(b"INFO replication\r\n")
-        return b"state=online" in connection.recv(65536)
+        connection.sendall(b"PING\r\n")
+        return connection.recv(256).startswith(b"+PONG")
 
 
-def start_memcached(server):
-    # Only root needs --user; memcached ignores it for other users.
-    server.spawn("memcached", f"--listen=127.0.0.1 --port={PORT} --threads=1 --memory-limit=1024 --user=nobody")
-    server.options = server.load_options = f"--memcached {ADDRESS}"
+def start_resp(server: Server, program: pathlib.Path, options: str) -> None:
+    server.spawn(program, f"--bind 127.0.0.1 --port {PORT} --dir . {options}")
+    server.wait_until(is_serving_resp, f"{program.name} does not answer PING")
+    server.options = f"--resp {ADDRESS}"
 
 
-def find_garnet():
-    return shutil.which("GarnetServer") or shutil.which("garnet-server")
-
-
-def start_garnet(server):
-    server.spawn(find_garnet(), f"--bind 127.0.0.1 --port {PORT}")
-    server.options = server.load_options = f"--resp {ADDRESS}"
-
-
-def start_etcd(server):
+def start_etcd(server, program):
     """All requests go to the leader, which saves etcd the forwarding."""
     # After SIGTERM the leader waits for a successor.
     server.stop_signal = signal.SIGKILL
@@ -215,9 +180,9 @@ def start_etcd(server):
             f" --listen-client-urls {client} --advertise-client-urls {client}"
             f" --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --logger zap --log-level error"
         )
-        server.spawn("etcd", arguments, port)
+        server.spawn(program, arguments, port)
     server.wait_until(find_etcd_leader, "etcd did not elect a leader")
-    server.options = server.load_options = f"--etcd 127.0.0.1:{find_etcd_leader()}"
+    server.options = f"--etcd 127.0.0.1:{find_etcd_leader()}"
 
 
 def find_etcd_leader():

@@ -2,15 +2,11 @@
 #![allow(clippy::type_complexity)]
 
 mod discards;
+mod echo_handler;
 mod messages;
 mod moving;
 mod short_turns;
 mod shortage;
-
-#[path = "../../../examples/support/echo_handler.rs"]
-mod echo_handler;
-#[path = "../../../examples/support/responder.rs"]
-mod responder;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -27,7 +23,6 @@ use coronet_server::rt::{
     ConnectionHandler, Cores, CoresConfig, NetStats, RtEnv, RtError, ServeOptions, executor,
 };
 use echo_handler::EchoHandler;
-use responder::{Responder, parse_argument};
 
 /// Starts a server with one handler per core and returns its address.
 fn start_server<H: ConnectionHandler>(
@@ -92,8 +87,7 @@ fn generate_bytes(seed: u64, len: usize) -> Vec<u8> {
 
 #[test]
 fn each_connection_gets_its_own_bytes_back() {
-    assert_eq!(parse_argument(usize::MAX, 5), 5);
-    let (address, cores) = start_server(2, 1000, |_| EchoHandler::new(Responder::new(0, 0)));
+    let (address, cores) = start_server(2, 1000, |_| EchoHandler::default());
     let clients: Vec<_> = (0..100u64)
         .map(|client| {
             thread::spawn(move || {
@@ -121,7 +115,7 @@ fn each_connection_gets_its_own_bytes_back() {
 
 #[test]
 fn half_closed_connection_gets_all_output() {
-    let (address, cores) = start_server(1, 10, |_| EchoHandler::new(Responder::new(0, 0)));
+    let (address, cores) = start_server(1, 10, |_| EchoHandler::default());
     for round in 0..20 {
         let mut stream = connect(address);
         let data = generate_bytes(round, 100_000);
@@ -142,7 +136,7 @@ fn half_closed_connection_gets_all_output() {
 
 #[test]
 fn resets_and_idle_connections_do_not_affect_others() {
-    let (address, cores) = start_server(1, 300, |_| EchoHandler::new(Responder::new(0, 0)));
+    let (address, cores) = start_server(1, 300, |_| EchoHandler::default());
     let silent: Vec<_> = (0..200).map(|_| connect(address)).collect();
     for round in 0..100 {
         let mut stream = connect(address);
@@ -161,8 +155,7 @@ fn resets_and_idle_connections_do_not_affect_others() {
 #[test]
 fn slow_reader_gets_large_replies() {
     const REPLY_BYTES: usize = 16 << 20;
-    let (address, cores) =
-        start_server(1, 10, |_| EchoHandler::new(Responder::new(4, REPLY_BYTES)));
+    let (address, cores) = start_server(1, 10, |_| EchoHandler::with_replies(4, REPLY_BYTES));
     let mut stream = connect(address);
     for _ in 0..3 {
         stream.write_all(b"more").unwrap();
@@ -183,7 +176,7 @@ fn slow_reader_gets_large_replies() {
 
 #[test]
 fn input_pauses_while_output_is_unread() {
-    let (address, cores) = start_server(1, 10, |_| EchoHandler::new(Responder::new(0, 0)));
+    let (address, cores) = start_server(1, 10, |_| EchoHandler::default());
     let mut stream = connect(address);
     stream.set_nonblocking(true).unwrap();
     let chunk = vec![1; 1 << 20];
@@ -218,7 +211,7 @@ fn input_pauses_while_output_is_unread() {
 
 #[test]
 fn connection_above_the_limit_is_closed() {
-    let (address, cores) = start_server(2, 5, |_| EchoHandler::new(Responder::new(0, 0)));
+    let (address, cores) = start_server(2, 5, |_| EchoHandler::default());
     let mut accepted: Vec<_> = (0..5).map(|_| connect(address)).collect();
     for stream in &mut accepted {
         stream.write_all(b"x").unwrap();
@@ -240,7 +233,7 @@ fn connection_above_the_limit_is_closed() {
 
 #[test]
 fn stopped_server_releases_its_port() {
-    let (address, cores) = start_server(1, 10, |_| EchoHandler::new(Responder::new(0, 0)));
+    let (address, cores) = start_server(1, 10, |_| EchoHandler::default());
     let mut stream = connect(address);
     stream.write_all(b"x").unwrap();
     stream.read_exact(&mut [0]).unwrap();
@@ -256,7 +249,7 @@ fn panic_of_one_core_stops_the_others() {
     let cores = executor::start(&CoresConfig { cpus: vec![cpu; 2] }, |context| async move {
         let env = context.env;
         assert_eq!(env.core(), CoreId(0), "core 1 panics, on purpose");
-        env.serve(Rc::new(EchoHandler::new(Responder::new(0, 0))), ServeOptions::default()).await;
+        env.serve(Rc::new(EchoHandler::default()), ServeOptions::default()).await;
     })
     .unwrap();
     let results = cores.join();

@@ -33,7 +33,7 @@ fn input_keeps_its_order_beside_the_syncs_of_a_saturated_core() {
     let counter = Arc::clone(&syncs);
     let (address, cores) = start_server(1, 1000, move |env| {
         saturate(env, path.clone(), Arc::clone(&counter));
-        EchoHandler::new(Responder::new(0, 0))
+        EchoHandler::default()
     });
     let mut clients: Vec<_> = inputs.into_iter().map(|data| (connect(address), data)).collect();
     let mut is_done = false;

@@ -1,4 +1,4 @@
-//! A connection handler that replies with a [`Responder`].
+//! A connection handler that returns its input, or a reply of fixed size per request.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -6,8 +6,6 @@ use std::collections::VecDeque;
 use ahash::AHashMap;
 use coronet_server::node::{ConnId, ConnKind, CoreMessage, OutputState};
 use coronet_server::rt::ConnectionHandler;
-
-use super::responder::Responder;
 
 #[derive(Default)]
 struct Connection {
@@ -24,14 +22,16 @@ struct State {
     dirty: VecDeque<ConnId>,
 }
 
+#[derive(Default)]
 pub struct EchoHandler {
-    responder: Responder,
+    /// The bytes of a request and of its reply; `None` returns the input.
+    sizes: Option<(usize, usize)>,
     state: RefCell<State>,
 }
 
 impl EchoHandler {
-    pub fn new(responder: Responder) -> Self {
-        Self { responder, state: RefCell::default() }
+    pub fn with_replies(request_bytes: usize, reply_bytes: usize) -> Self {
+        Self { sizes: Some((request_bytes, reply_bytes)), state: RefCell::default() }
     }
 
     fn update_connection(&self, conn: ConnId, change: impl FnOnce(&mut Connection)) {
@@ -55,7 +55,13 @@ impl ConnectionHandler for EchoHandler {
 
     fn receive(&self, conn: ConnId, bytes: &[u8]) {
         self.update_connection(conn, |connection| {
-            self.responder.respond(&mut connection.partial, bytes, &mut connection.output);
+            let Some((request_bytes, reply_bytes)) = self.sizes else {
+                return connection.output.extend_from_slice(bytes);
+            };
+            let received = connection.partial + bytes.len();
+            connection.partial = received % request_bytes;
+            let length = connection.output.len() + received / request_bytes * reply_bytes;
+            connection.output.resize(length, 7);
         });
     }
 
