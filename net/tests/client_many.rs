@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use coronet_net::client::{Client, ClientError, ListOptions, Position};
-use coronet_net::codec::{ListEntry, ListPageWriter, MultiGetWriter, ReplySibling, Request};
+use coronet_net::codec::{ListEntry, ListPageWriter, MultiGetWriter, Request};
 use coronet_net::{ErrorCode, Op, ReplyFlags, ReplyHeader, Status};
-use coronet_ring::{Expiry, Hlc, PartitionId, PartitionMap};
+use coronet_ring::{Hlc, PartitionId, PartitionMap};
 
-use crate::fake::{FakeConn, FakeNode, NodeConfig, encode_frame};
+use crate::fake::{FakeConn, FakeNode, NodeConfig, build_sibling, encode_frame};
 
 #[tokio::test]
 async fn multi_get_is_split_by_core_and_reassembled_in_order() {
@@ -30,13 +30,7 @@ async fn multi_get_is_split_by_core_and_reassembled_in_order() {
                         1 => results.push_error(index, ErrorCode::Corruption),
                         _ => {
                             let mut found = results.push_found(index);
-                            found.push(ReplySibling {
-                                hlc: Hlc(1),
-                                tombstone: false,
-                                typed: false,
-                                expiry: Expiry::NEVER,
-                                value: key,
-                            });
+                            found.push(build_sibling(Hlc(1), key));
                             found.finish(|_| {});
                         }
                     }

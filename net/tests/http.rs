@@ -3,17 +3,18 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use coronet_net::codec::{
-    ErrorReply, GetReplyWriter, ListBody, ListEntry, ListPageWriter, PutBody, PutReply,
-    ReplySibling, Request,
+    ErrorReply, GetReplyWriter, ListBody, ListEntry, ListPageWriter, PutBody, PutReply, Request,
 };
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
-    Durability, ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, Quorum, QuorumMode,
-    ReplyHeader, RequestFlags, RequestFrame, RequestHeader, Status, fuzz,
+    Durability, ErrorCode, FrameSource, Limits, Op, ParseOutcome, Quorum, QuorumMode, ReplyHeader,
+    RequestFlags, RequestFrame, RequestHeader, Status, fuzz,
 };
 use coronet_ring::{Expiry, Hlc, KeyspaceId};
 use proptest::prelude::*;
 use serde_json::{Value, json};
+
+use crate::fake::{build_sibling, encode_frame};
 
 const LIMITS: Limits = Limits::new(64, 4096);
 const CONFIG: FrontEndConfig = FrontEndConfig { limits: LIMITS, partitions: 64 };
@@ -49,13 +50,23 @@ impl Connection {
         status: Status,
         body: impl FnOnce(&mut Vec<u8>),
     ) -> String {
-        let mut reply = Vec::new();
         let header = ReplyHeader::new(request.op.to_u8(), request.request_id, status);
-        let mut frame = FrameWriter::reply(&mut reply, &ReplyHeader { acks: 2, ..header });
-        body(frame.body());
-        frame.finish();
+        let mut reply = encode_frame(&ReplyHeader { acks: 2, ..header }, body);
         self.front_end.read_replies(&mut reply, NOW.now);
         self.take_output()
+    }
+
+    fn deliver_values(&mut self, request: &RequestHeader, values: &[&[u8]]) -> String {
+        self.deliver_reply(request, Status::Ok, |body| write_siblings(body, values))
+    }
+
+    fn deliver_written(&mut self, request: &RequestHeader) -> String {
+        self.deliver_reply(request, Status::Ok, |body| PutReply::write(body, Hlc(1), |_| {}))
+    }
+
+    /// Returns the header of the first frame that the node gets.
+    fn send_request(&mut self, bytes: impl AsRef<[u8]>) -> RequestHeader {
+        parse_frames(&self.send_bytes(bytes))[0].header
     }
 
     fn take_output(&mut self) -> String {
@@ -89,13 +100,7 @@ fn parse_response(response: &str) -> (u16, Value) {
 fn write_siblings(body: &mut Vec<u8>, values: &[&[u8]]) {
     let mut reply = GetReplyWriter::new(body);
     for value in values {
-        reply.push(ReplySibling {
-            hlc: Hlc(1),
-            tombstone: false,
-            typed: false,
-            expiry: Expiry::NEVER,
-            value,
-        });
+        reply.push(build_sibling(Hlc(1), value));
     }
     reply.finish(|context| context.extend_from_slice(b"ctx"));
 }
@@ -154,11 +159,9 @@ fn values_travel_as_text_base64_or_raw_bodies() {
 fn reads_return_one_value_all_siblings_or_none() {
     let mut conn = Connection::new();
     let mut get = |headers: &str, values: &[&[u8]]| {
-        let bytes = conn.send_bytes(format!("GET /kv/k HTTP/1.1\r\n{headers}\r\n"));
+        let header = conn.send_request(format!("GET /kv/k HTTP/1.1\r\n{headers}\r\n"));
         let status = if values.is_empty() { Status::NotFound } else { Status::Ok };
-        conn.deliver_reply(&parse_frames(&bytes)[0].header, status, |body| {
-            write_siblings(body, values)
-        })
+        conn.deliver_reply(&header, status, |body| write_siblings(body, values))
     };
     let context = encode_context();
     let one = json!({"value": "a\"b", "context": context});
@@ -195,10 +198,9 @@ fn weights_of_accept_choose_the_format() {
         let mut conn = Connection::new();
         // The second request matches the template of the first.
         for _ in 0..2 {
-            let bytes = conn.send_bytes(format!("GET /kv/k HTTP/1.1\r\nAccept: {types}\r\n\r\n"));
-            let header = parse_frames(&bytes)[0].header;
-            let response =
-                conn.deliver_reply(&header, Status::Ok, |body| write_siblings(body, &[b"a"]));
+            let header =
+                conn.send_request(format!("GET /kv/k HTTP/1.1\r\nAccept: {types}\r\n\r\n"));
+            let response = conn.deliver_values(&header, &[b"a"]);
             assert_eq!(response.ends_with("\r\n\r\na"), is_raw, "{accept}");
         }
     }
@@ -221,9 +223,8 @@ fn date_follows_the_clock() {
 #[test]
 fn head_has_the_length_but_not_the_body() {
     let mut conn = Connection::new();
-    let bytes = conn.send_bytes("HEAD /kv/k HTTP/1.0\r\n\r\n");
-    let header = parse_frames(&bytes)[0].header;
-    let head = conn.deliver_reply(&header, Status::Ok, |body| write_siblings(body, &[b"abc"]));
+    let header = conn.send_request("HEAD /kv/k HTTP/1.0\r\n\r\n");
+    let head = conn.deliver_values(&header, &[b"abc"]);
     assert!(head.ends_with("\r\n\r\n") && head.contains("Connection: close"), "{head}");
     assert!(head.contains(&format!("{}\r\n", r#"{"value":"abc","context":"Y3R4"}"#.len())));
     assert!(conn.front_end.is_closed());
@@ -240,9 +241,8 @@ fn errors_of_the_node_have_a_status_and_a_text() {
         (ErrorCode::DiskFull, 507),
     ] {
         let mut conn = Connection::new();
-        let bytes = conn.send_bytes("DELETE /kv/k HTTP/1.1\r\n\r\n");
+        let header = conn.send_request("DELETE /kv/k HTTP/1.1\r\n\r\n");
         let error = ErrorReply { retry_after_ms: 1500, text: "details" };
-        let header = parse_frames(&bytes)[0].header;
         let response = conn.deliver_reply(&header, code.into(), |body| error.write(body));
         let (found, body) = parse_response(&response);
         assert_eq!(found, status);
@@ -318,7 +318,7 @@ fn chunked_body_is_joined() {
     assert!(
         matches!(Request::decode(&frame, &LIMITS), Ok(Request::Put(put)) if put.value == b"abcde")
     );
-    conn.deliver_reply(&frame.header, Status::Ok, |body| PutReply::write(body, Hlc(1), |_| {}));
+    conn.deliver_written(&frame.header);
     // The framing of one-byte chunks exceeds the limit on wire bytes.
     conn.send_bytes(format!("{head}{}", "1\r\nx\r\n".repeat(20_000)));
     assert_eq!(parse_response(&conn.take_output()).0, 413);
@@ -355,7 +355,7 @@ fn continue_is_sent_once_and_in_order() {
     let put = "PUT /kv/b HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 12\r\n\r\n";
     assert!(conn.send_bytes(put).is_empty() && conn.take_output().is_empty());
     let header = parse_frames(&first)[0].header;
-    let output = conn.deliver_reply(&header, Status::Ok, |body| write_siblings(body, &[b"a"]));
+    let output = conn.deliver_values(&header, &[b"a"]);
     assert!(output.ends_with("HTTP/1.1 100 Continue\r\n\r\n"), "{output}");
     assert!(conn.send_bytes(r#"{"value":"#).is_empty() && conn.take_output().is_empty());
     assert_eq!(parse_frames(&conn.send_bytes(r#"""}"#)).len(), 1);
@@ -377,16 +377,12 @@ fn pipelined_requests_for_one_key_run_one_after_the_other() {
         [Op::Get, Op::Put, Op::Get]
     );
     assert!(conn.front_end.is_blocked(), "GET a waits");
-    let get_c =
-        conn.deliver_reply(&started[2].header, Status::Ok, |body| write_siblings(body, &[b"c"]));
+    let get_c = conn.deliver_values(&started[2].header, &[b"c"]);
     assert_eq!(get_c, "", "the replies before it are missing");
-    conn.deliver_reply(&started[1].header, Status::Ok, |body| {
-        PutReply::write(body, Hlc(1), |_| {})
-    });
+    conn.deliver_written(&started[1].header);
     assert_eq!(parse_frames(&conn.send_bytes("")).len(), 1, "GET a follows its PUT");
     assert!(!conn.front_end.is_blocked());
-    let all =
-        conn.deliver_reply(&started[0].header, Status::Ok, |body| write_siblings(body, &[b"b"]));
+    let all = conn.deliver_values(&started[0].header, &[b"b"]);
     assert_eq!(all.matches("HTTP/1.1 200 OK").count(), 3);
     assert!(all.find(r#""b""#) < all.find(r#""c""#), "{all}");
 }
@@ -595,9 +591,8 @@ fn responses_forbid_caching() {
     let mut responses = Vec::new();
     let values: [&[u8]; 2] = [b"milk", b"tea"];
     for count in 0..=2 {
-        let header = parse_frames(&conn.send_bytes("GET /kv/k HTTP/1.1\r\n\r\n"))[0].header;
-        let write_body = |body: &mut Vec<u8>| write_siblings(body, &values[..count]);
-        responses.push(conn.deliver_reply(&header, Status::Ok, write_body));
+        let header = conn.send_request("GET /kv/k HTTP/1.1\r\n\r\n");
+        responses.push(conn.deliver_values(&header, &values[..count]));
     }
     for request in ["POST /kv/k", "GET /"] {
         conn.send_bytes(format!("{request} HTTP/1.1\r\n\r\n"));
@@ -623,12 +618,9 @@ fn conditions_of_a_read_choose_its_status() {
         ("If-Match: W/\"Y3R4\"\r\nIf-None-Match: *", 1, 412),
         ("Linearizable: true", 1, 200),
     ] {
-        let bytes = conn.send_bytes(format!("GET /kv/k HTTP/1.1\r\n{header}\r\n\r\n"));
-        let sent = parse_frames(&bytes)[0].header;
+        let sent = conn.send_request(format!("GET /kv/k HTTP/1.1\r\n{header}\r\n\r\n"));
         assert_eq!(sent.flags.contains(RequestFlags::LINEARIZABLE), header.ends_with("true"));
-        let response = conn.deliver_reply(&sent, Status::Ok, |body| {
-            write_siblings(body, &vec![&b"v"[..]; values])
-        });
+        let response = conn.deliver_values(&sent, &vec![&b"v"[..]; values]);
         assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{header}: {response}");
         let tag = response.lines().find_map(|line| line.strip_prefix("ETag: "));
         assert_eq!(tag, [None, Some("\"Y3R4\""), Some("\"Y3R4.all\"")][values]);

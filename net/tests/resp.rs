@@ -48,19 +48,15 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let config = FrontEndConfig { limits: LIMITS, partitions: PARTITIONS };
-        let front_end = FrontEnd::new(FrontEndProtocol::Resp, config, [1, 2]);
-        let input = Vec::new();
-        let stored = BTreeMap::new();
-        let (failures, puts) = (Vec::new(), Vec::new());
         Node {
-            front_end,
-            input,
-            stored,
+            front_end: FrontEnd::new(FrontEndProtocol::Resp, config, [1, 2]),
+            input: Vec::new(),
+            stored: BTreeMap::new(),
             conflicts: 0,
-            failures,
+            failures: Vec::new(),
             meanwhile: |_| {},
             hlc: Hlc(1),
-            puts,
+            puts: Vec::new(),
             writes_are_ordered: false,
             refused_tokens: None,
             max_served: usize::MAX,
@@ -198,12 +194,8 @@ impl Node {
         }
         page.finish(|into| {
             if let Some((partition, last_key)) = keys.last().filter(|_| !is_last) {
-                Cursor { partition: coronet_ring::PartitionId(*partition), last_key }.encode(
-                    KeyspaceId::DEFAULT,
-                    list.prefix,
-                    PARTITIONS,
-                    into,
-                );
+                let cursor = Cursor { partition: coronet_ring::PartitionId(*partition), last_key };
+                cursor.encode(KeyspaceId::DEFAULT, list.prefix, PARTITIONS, into);
             }
         });
     }

@@ -17,8 +17,7 @@ async fn fail_write(codes: &'static [ErrorCode]) -> (ClientError, Vec<ReceivedRe
             }
         }
     };
-    let node = FakeNode::start(NodeConfig::default(), serve).await;
-    let client = Client::connect(&node.address).await.unwrap();
+    let (_node, client) = FakeNode::start_with_client(serve).await;
     let error = client.put_if(b"k", b"v", Condition::Absent).await.unwrap_err();
     (error, attempts.try_iter().collect())
 }

@@ -21,10 +21,7 @@ use crate::fake::{FakeConn, FakeNode, NodeConfig, ReceivedRequest};
 async fn serve_requests(mut conn: FakeConn) {
     while let Some(request) = conn.next().await {
         match request.header.op {
-            Op::Get => {
-                let key = request.key().to_vec();
-                conn.reply_value(&request, &key).await;
-            }
+            Op::Get => conn.reply_value(&request, request.key()).await,
             Op::Put | Op::Delete => conn.reply_written(&request).await,
             Op::Ping => conn.reply(&request, Status::Ok, |body| body.extend(&request.body)).await,
             other => panic!("{other}"),
@@ -34,20 +31,18 @@ async fn serve_requests(mut conn: FakeConn) {
 
 #[tokio::test]
 async fn out_of_order_replies_reach_their_requests() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+    let (node, client) = FakeNode::start_with_client(|mut conn| async move {
         let mut waiting = Vec::new();
         while let Some(request) = conn.next().await {
             waiting.push(request);
             if waiting.len() == 50 {
                 while let Some(request) = waiting.pop() {
-                    let key = request.key().to_vec();
-                    conn.reply_value(&request, &key).await;
+                    conn.reply_value(&request, request.key()).await;
                 }
             }
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
     for n in 0..50 {
         let client = client.clone();
@@ -58,9 +53,7 @@ async fn out_of_order_replies_reach_their_requests() {
             assert_eq!(found.context, b"context");
         });
     }
-    while let Some(done) = tasks.join_next().await {
-        done.unwrap();
-    }
+    tasks.join_all().await;
     assert_eq!(node.accepted(), 1, "the first connection also serves requests");
 }
 
@@ -68,7 +61,7 @@ async fn out_of_order_replies_reach_their_requests() {
 async fn concurrent_requests_share_one_write() {
     let reads = Arc::new(AtomicUsize::new(usize::MAX));
     let seen = Arc::clone(&reads);
-    let node = FakeNode::start(NodeConfig::default(), move |mut conn| {
+    let (_node, client) = FakeNode::start_with_client(move |mut conn| {
         let seen = Arc::clone(&seen);
         async move {
             let mut all = Vec::new();
@@ -89,16 +82,13 @@ async fn concurrent_requests_share_one_write() {
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     client.ping(CoreId(0), b"").await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..20 {
         let client = client.clone();
         tasks.spawn(async move { client.get(b"k").await.unwrap() });
     }
-    while let Some(done) = tasks.join_next().await {
-        done.unwrap();
-    }
+    tasks.join_all().await;
     assert_eq!(reads.load(Ordering::SeqCst), 1);
 }
 
@@ -129,17 +119,13 @@ async fn request_goes_to_the_core_that_owns_the_key() {
 
 #[tokio::test]
 async fn request_without_a_reply_fails_at_the_timeout_it_sent() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+    let (node, client) = FakeNode::start_with_client(|mut conn| async move {
         while let Some(request) = conn.next().await {
-            assert!(
-                (1..=40_000).contains(&request.header.deadline_us),
-                "{}",
-                request.header.deadline_us
-            );
+            let deadline_us = request.header.deadline_us;
+            assert!((1..=40_000).contains(&deadline_us), "{deadline_us}");
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     let options = RequestOptions::new().timeout(Duration::from_millis(40));
     let read = client.get_with(b"k", &options).await.unwrap_err();
     assert!(matches!(read, ClientError::Timeout { possibly_applied: false }), "{read}");
@@ -187,14 +173,12 @@ async fn requests_in_flight_stay_within_the_grant() {
         let client = client.clone();
         tasks.spawn(async move { client.get(b"k").await.unwrap() });
     }
-    while let Some(done) = tasks.join_next().await {
-        done.unwrap();
-    }
+    tasks.join_all().await;
 }
 
 #[tokio::test]
 async fn layout_is_updated_after_a_restart_with_more_cores() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+    let (node, client) = FakeNode::start_with_client(|mut conn| async move {
         while let Some(request) = conn.next().await {
             let key = request.key().to_vec();
             conn.reply_value(&request, &key).await;
@@ -204,7 +188,6 @@ async fn layout_is_updated_after_a_restart_with_more_cores() {
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     client.get(b"a").await.unwrap();
     node.set_config(NodeConfig { cores: 2, ..NodeConfig::default() });
     client.get(b"stop").await.unwrap();
@@ -231,7 +214,7 @@ async fn invalid_size_fails_before_sending() {
 
 #[tokio::test]
 async fn request_options_reach_the_node() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+    let (_node, client) = FakeNode::start_with_client(|mut conn| async move {
         while let Some(request) = conn.next().await {
             let header = request.header;
             assert_eq!(header.r, Quorum(2));
@@ -250,7 +233,6 @@ async fn request_options_reach_the_node() {
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     let options = RequestOptions::new()
         .r(Quorum(2))
         .w(Quorum::ALL)
@@ -296,7 +278,7 @@ async fn stats_and_route_return_the_replies_of_the_node() {
 
 #[tokio::test]
 async fn malformed_reply_closes_the_connection_and_is_retried() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+    let (_node, client) = FakeNode::start_with_client(|mut conn| async move {
         while let Some(request) = conn.next().await {
             if conn.number == 0 {
                 conn.send(&[0xff; 100]).await;
@@ -307,13 +289,12 @@ async fn malformed_reply_closes_the_connection_and_is_retried() {
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     assert_eq!(client.get(b"k").await.unwrap().value().unwrap(), Some(&b"v"[..]));
 }
 
 #[tokio::test]
 async fn reply_with_unknown_request_id_is_ignored() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+    let (_node, client) = FakeNode::start_with_client(|mut conn| async move {
         while let Some(request) = conn.next().await {
             let mut unknown = request.clone();
             unknown.header.request_id = 999_999;
@@ -322,7 +303,6 @@ async fn reply_with_unknown_request_id_is_ignored() {
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     assert_eq!(client.get(b"k").await.unwrap().value().unwrap(), Some(&b"v"[..]));
 }
 
@@ -339,7 +319,7 @@ async fn connect_to_closed_port_or_malformed_address_fails() {
 
 #[tokio::test]
 async fn large_values_round_trip() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+    let (_node, client) = FakeNode::start_with_client(|mut conn| async move {
         let mut stored: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
         while let Some(request) = conn.next().await {
             match request.decode() {
@@ -353,7 +333,6 @@ async fn large_values_round_trip() {
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     let value: Vec<u8> = (0..4_000_000_u32).map(|n| (n % 251) as u8).collect();
     for n in 0..4_u8 {
         client.put(&[n], &value).await.unwrap();

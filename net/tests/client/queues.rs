@@ -1,6 +1,7 @@
 //! Requests that wait for a busy node, or behind others of their connection.
 
 use super::*;
+use crate::fake::refuse_requests;
 
 #[tokio::test]
 async fn write_behind_others_is_busy_while_the_node_replies() {
@@ -28,13 +29,12 @@ async fn write_behind_others_is_busy_while_the_node_replies() {
 
 #[tokio::test]
 async fn write_behind_a_large_one_that_the_node_does_not_read_is_not_in_doubt() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+    let (_node, client) = FakeNode::start_with_client(|mut conn| async move {
         let Some(request) = conn.next().await else { return };
         conn.reply_written(&request).await;
         std::future::pending::<()>().await;
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     client.put(b"k", b"v").await.unwrap();
     let options = RequestOptions::new().timeout(Duration::from_millis(50));
     for (value, is_in_doubt) in [(vec![7; 16 << 20], true), (vec![7], false)] {
@@ -47,10 +47,8 @@ async fn write_behind_a_large_one_that_the_node_does_not_read_is_not_in_doubt() 
 /// With its jitter, about half of the pauses would end within that part: a quarter, or half for the large one.
 #[tokio::test]
 async fn busy_is_not_retried_in_the_last_part_of_the_time() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
-        while let Some(request) = conn.next().await {
-            conn.reply_error(&request, ErrorCode::Busy, 1_000_000).await;
-        }
+    let node = FakeNode::start(NodeConfig::default(), |conn| {
+        refuse_requests(conn, ErrorCode::Busy, 1_000_000)
     })
     .await;
     for (value, seconds) in [(vec![7], 1000), (vec![7; 1 << 20], 1490)] {

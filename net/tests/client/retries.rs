@@ -1,6 +1,7 @@
 //! Which requests are repeated, and when.
 
 use super::*;
+use crate::fake::refuse_requests;
 
 #[tokio::test]
 async fn busy_is_retried_after_the_requested_delay_without_using_up_retries() {
@@ -31,13 +32,8 @@ async fn busy_is_retried_after_the_requested_delay_without_using_up_retries() {
 
 #[tokio::test]
 async fn busy_beyond_the_deadline_fails_immediately() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
-        while let Some(request) = conn.next().await {
-            conn.reply_error(&request, ErrorCode::Busy, 60_000).await;
-        }
-    })
-    .await;
-    let client = Client::connect(&node.address).await.unwrap();
+    let (_node, client) =
+        FakeNode::start_with_client(|conn| refuse_requests(conn, ErrorCode::Busy, 60_000)).await;
     let error = client.put(b"k", b"v").await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::Busy));
     assert!(error.is_retryable());
@@ -49,7 +45,7 @@ async fn busy_beyond_the_deadline_fails_immediately() {
 async fn permanent_error_is_not_retried() {
     let tries = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&tries);
-    let node = FakeNode::start(NodeConfig::default(), move |mut conn| {
+    let (_node, client) = FakeNode::start_with_client(move |mut conn| {
         let count = Arc::clone(&count);
         async move {
             while let Some(request) = conn.next().await {
@@ -59,7 +55,6 @@ async fn permanent_error_is_not_retried() {
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     let options = RequestOptions::new().context(*b"malformed");
     let error = client.put_with(b"k", b"v", &options).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::BadContext));
@@ -81,17 +76,18 @@ async fn drop_first_connection(mut conn: FakeConn, seen: Arc<Mutex<Vec<ReceivedR
     }
 }
 
-async fn start_node_that_disconnects_once() -> (FakeNode, Arc<Mutex<Vec<ReceivedRequest>>>) {
+async fn start_node_that_disconnects_once() -> (FakeNode, Client, Arc<Mutex<Vec<ReceivedRequest>>>)
+{
     let seen = Arc::new(Mutex::new(Vec::new()));
     let shared = Arc::clone(&seen);
     let serve = move |conn| drop_first_connection(conn, Arc::clone(&shared));
-    (FakeNode::start(NodeConfig::default(), serve).await, seen)
+    let (node, client) = FakeNode::start_with_client(serve).await;
+    (node, client, seen)
 }
 
 #[tokio::test]
 async fn lost_write_is_retried_with_its_token() {
-    let (node, seen) = start_node_that_disconnects_once().await;
-    let client = Client::connect(&node.address).await.unwrap();
+    let (node, client, seen) = start_node_that_disconnects_once().await;
     client.put(b"k", b"v").await.unwrap();
     let seen = seen.lock().unwrap();
     assert_eq!(seen.len(), 2);
@@ -104,8 +100,7 @@ async fn lost_write_is_retried_with_its_token() {
 
 #[tokio::test]
 async fn lost_write_without_token_is_not_retried() {
-    let (node, seen) = start_node_that_disconnects_once().await;
-    let client = Client::connect(&node.address).await.unwrap();
+    let (_node, client, seen) = start_node_that_disconnects_once().await;
     let options = RequestOptions::new().without_token();
     let error = client.put_with(b"k", b"v", &options).await.unwrap_err();
     assert!(matches!(error, ClientError::ConnectionLost { .. }), "{error}");
@@ -118,8 +113,7 @@ async fn lost_write_without_token_is_not_retried() {
 
 #[tokio::test]
 async fn lost_read_is_retried() {
-    let (node, seen) = start_node_that_disconnects_once().await;
-    let client = Client::connect(&node.address).await.unwrap();
+    let (_node, client, seen) = start_node_that_disconnects_once().await;
     assert_eq!(client.get(b"k").await.unwrap().into_value().unwrap(), Some(b"v".to_vec()));
     assert_eq!(seen.lock().unwrap().len(), 2);
 }
@@ -128,7 +122,7 @@ async fn lost_read_is_retried() {
 async fn write_in_doubt_is_retried_only_with_a_token() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let shared = Arc::clone(&seen);
-    let node = FakeNode::start(NodeConfig::default(), move |mut conn| {
+    let (_node, client) = FakeNode::start_with_client(move |mut conn| {
         let seen = Arc::clone(&shared);
         async move {
             while let Some(request) = conn.next().await {
@@ -142,7 +136,6 @@ async fn write_in_doubt_is_retried_only_with_a_token() {
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     let bare = RequestOptions::new().without_token();
     let error = client.delete_with(b"k", &bare).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::InDoubt));
@@ -153,7 +146,7 @@ async fn write_in_doubt_is_retried_only_with_a_token() {
 
 #[tokio::test]
 async fn error_after_an_attempt_in_doubt_is_possibly_applied() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+    let (_node, client) = FakeNode::start_with_client(|mut conn| async move {
         while let Some(request) = conn.next().await {
             if request.is_retry() {
                 conn.reply_error(&request, ErrorCode::DiskFull, 0).await;
@@ -163,7 +156,6 @@ async fn error_after_an_attempt_in_doubt_is_possibly_applied() {
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     let error = client.put(b"k", b"v").await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::DiskFull));
     assert!(error.possibly_applied(), "the first attempt may have been applied");
@@ -172,7 +164,7 @@ async fn error_after_an_attempt_in_doubt_is_possibly_applied() {
 
 #[tokio::test]
 async fn change_of_the_cluster_that_is_refused_after_a_doubt_is_possibly_applied() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+    let (_node, client) = FakeNode::start_with_client(|mut conn| async move {
         let mut code = ErrorCode::InDoubt;
         while let Some(request) = conn.next().await {
             conn.reply_error(&request, code, 0).await;
@@ -180,7 +172,6 @@ async fn change_of_the_cluster_that_is_refused_after_a_doubt_is_possibly_applied
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     let cancel = coronet_ring::topology::Command::Cancel { epoch: coronet_ring::Epoch(2) };
     assert!(client.change_topology(&cancel).await.unwrap_err().possibly_applied());
     assert!(!client.change_topology(&cancel).await.unwrap_err().possibly_applied());
@@ -188,7 +179,7 @@ async fn change_of_the_cluster_that_is_refused_after_a_doubt_is_possibly_applied
 
 #[tokio::test]
 async fn write_that_a_stopping_node_dismisses_is_not_in_doubt() {
-    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+    let (node, client) = FakeNode::start_with_client(|mut conn| async move {
         while let Some(mut request) = conn.next().await {
             assert!(!request.is_retry());
             if conn.number == 0 {
@@ -199,7 +190,6 @@ async fn write_that_a_stopping_node_dismisses_is_not_in_doubt() {
         }
     })
     .await;
-    let client = Client::connect(&node.address).await.unwrap();
     assert_eq!(client.put(b"k", b"v").await.unwrap().hlc, Hlc(7));
     assert_eq!(node.accepted(), 2);
 }

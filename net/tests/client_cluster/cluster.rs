@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use coronet_net::client::Client;
+use coronet_net::client::{Client, ClientBuilder};
 use coronet_net::codec::{TopologyNode, TopologyReply};
 use coronet_net::{ErrorCode, Op, Status};
 use coronet_ring::{Epoch, NodeId, PartitionMap, PlacedNode, PlacementTable};
@@ -108,10 +108,13 @@ impl Cluster {
         Client::connect(&self.nodes[at].address).await.unwrap()
     }
 
+    pub async fn connect_with(&self, at: usize, builder: ClientBuilder) -> Client {
+        builder.connect(&self.nodes[at].address).await.unwrap()
+    }
+
     /// Like [`Self::connect`], but no delay of this machine makes a read ask a second node.
     pub async fn connect_patient(&self, at: usize) -> Client {
-        let builder = Client::builder().attempt_timeout(Duration::from_secs(2000));
-        builder.connect(&self.nodes[at].address).await.unwrap()
+        self.connect_with(at, Client::builder().attempt_timeout(Duration::from_secs(2000))).await
     }
 
     /// A client that uses only this node.
@@ -133,6 +136,10 @@ impl Cluster {
     pub fn list_receivers(&self) -> Vec<usize> {
         self.log.lock().unwrap().iter().map(|(at, _)| *at).collect()
     }
+}
+
+pub fn hang_at_node_0(at: usize, _: &ReceivedRequest) -> Action {
+    if at == 0 { Action::Ignore } else { Action::Serve }
 }
 
 async fn perform_action(action: Action, conn: &mut FakeConn, request: &ReceivedRequest) {

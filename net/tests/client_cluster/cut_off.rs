@@ -26,7 +26,7 @@ fn cut_off_node_0(cluster: &Cluster, its_epoch: u64) {
 async fn connect_to_node_0(cluster: &Cluster) -> Client {
     let long = Duration::from_secs(90);
     let builder = Client::builder().request_timeout(long).attempt_timeout(long);
-    builder.connect(&cluster.nodes[0].address).await.unwrap()
+    cluster.connect_with(0, builder).await
 }
 
 #[tokio::test]

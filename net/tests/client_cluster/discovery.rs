@@ -7,7 +7,7 @@ use coronet_net::client::{Client, ClientError};
 use coronet_ring::{Epoch, NodeId};
 
 use super::cluster::{Action, Cluster, find_key_on};
-use crate::fake::{FakeConn, FakeNode, NodeConfig, allocate_address};
+use crate::fake::{FakeNode, NodeConfig, allocate_address, refuse_requests};
 
 #[tokio::test]
 async fn one_reachable_address_is_enough_to_connect() {
@@ -32,7 +32,7 @@ async fn connect_error_names_all_unreachable_addresses() {
 async fn reply_with_newer_epoch_triggers_a_topology_refresh() {
     let cluster = Cluster::start(3, |_, _| Action::Serve).await;
     let settings = Client::builder().topology_max_age(Duration::from_secs(3600));
-    let client = settings.connect(&cluster.nodes[0].address).await.unwrap();
+    let client = cluster.connect_with(0, settings).await;
     let epoch = |client: &Client| client.cached_topology().unwrap().epoch();
     client.get(b"k").await.unwrap();
     assert_eq!(epoch(&client), Epoch(1));
@@ -54,7 +54,7 @@ async fn reply_with_newer_epoch_triggers_a_topology_refresh() {
 async fn topology_is_refreshed_after_its_max_age() {
     let cluster = Cluster::start(2, |_, _| Action::Serve).await;
     let settings = Client::builder().topology_max_age(Duration::from_millis(20));
-    let client = settings.connect(&cluster.nodes[0].address).await.unwrap();
+    let client = cluster.connect_with(0, settings).await;
     cluster.announce_topology(1, &[1]);
     while !has_dead_node(&client) {
         client.get(b"k").await.unwrap();
@@ -75,11 +75,7 @@ async fn put_until_success(client: &Client) {
 async fn client_finds_moved_cluster_through_its_seed_address() {
     let first = Cluster::start(3, |_, _| Action::Serve).await;
     // The client connects through a forwarded port that no node announces.
-    let refuse_all = |mut conn: FakeConn| async move {
-        while let Some(request) = conn.next().await {
-            conn.reply_error(&request, ErrorCode::Busy, 0).await;
-        }
-    };
+    let refuse_all = |conn| refuse_requests(conn, ErrorCode::Busy, 0);
     let forwarded = FakeNode::start(first.nodes[0].config(), refuse_all).await;
     let client = Client::connect(&forwarded.address).await.unwrap();
     forwarded.stop().await;

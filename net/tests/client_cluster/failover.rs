@@ -6,7 +6,7 @@ use coronet_net::client::{Client, RequestOptions};
 use coronet_net::{ErrorCode, Op};
 use coronet_ring::NodeId;
 
-use super::cluster::{Action, Cluster, find_key_on};
+use super::cluster::{Action, Cluster, find_key_on, hang_at_node_0};
 use crate::fake::NodeConfig;
 
 #[tokio::test]
@@ -72,7 +72,7 @@ async fn large_write_waits_for_a_busy_node_beyond_half_of_its_time_if_another_ha
     let (key, time) = (find_key_on(&[1, 0], 2), Duration::from_secs(1490));
     for _ in 0..20 {
         let builder = Client::builder().request_timeout(time).attempt_timeout(time);
-        let client = builder.connect(&cluster.nodes[0].address).await.unwrap();
+        let client = cluster.connect_with(0, builder).await;
         let put = client.put(&key, &[7; 64 << 10]);
         match tokio::time::timeout(Duration::from_secs(1), put).await {
             Ok(result) => assert_eq!(result.unwrap_err().code(), Some(ErrorCode::Busy)),
@@ -107,8 +107,7 @@ async fn read_that_failed_early_is_retried_if_max_retries_is_set() {
 
 #[tokio::test]
 async fn unresponsive_node_leaves_time_for_another_one() {
-    let hangs = |at, _: &_| if at == 0 { Action::Ignore } else { Action::Serve };
-    let cluster = Cluster::start(2, hangs).await;
+    let cluster = Cluster::start(2, hang_at_node_0).await;
     let client = Client::connect(&cluster.nodes[1].address).await.unwrap();
     let options = RequestOptions::new().timeout(Duration::from_millis(600));
     let response = client.get_with(&find_key_on(&[0], 2), &options).await.unwrap();

@@ -7,22 +7,17 @@ use coronet_net::client::{Client, RequestOptions};
 use coronet_ring::NodeId;
 use tokio::task::JoinSet;
 
-use super::cluster::{Action, Cluster, find_key_on};
+use super::cluster::{Action, Cluster, find_key_on, hang_at_node_0};
 
 /// Its reads ask a second node after 0.6 s.
 async fn connect(cluster: &Cluster) -> Client {
     let builder = Client::builder().attempt_timeout(Duration::from_secs(60));
-    builder
-        .request_timeout(Duration::from_secs(600))
-        .connect(&cluster.nodes[1].address)
-        .await
-        .unwrap()
+    cluster.connect_with(1, builder.request_timeout(Duration::from_secs(600))).await
 }
 
 #[tokio::test]
 async fn more_reads_than_the_budget_leave_a_silent_node() {
-    let cluster =
-        Cluster::start(2, |at, _| if at == 0 { Action::Ignore } else { Action::Serve }).await;
+    let cluster = Cluster::start(2, hang_at_node_0).await;
     let (client, key) = (connect(&cluster).await, find_key_on(&[0], 2));
     let read = |_| {
         let (client, key) = (client.clone(), key.clone());

@@ -6,7 +6,7 @@ use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError, RequestOptions};
 use coronet_ring::NodeId;
 
-use super::cluster::{Action, Cluster, find_key_on};
+use super::cluster::{Action, Cluster, find_key_on, hang_at_node_0};
 use crate::fake::{NodeConfig, ReceivedRequest};
 
 /// Node 0 loses every request.
@@ -63,10 +63,9 @@ async fn write_in_doubt_at_one_node_and_refused_by_the_next_stays_in_doubt() {
 
 #[tokio::test]
 async fn unresponsive_node_is_abandoned_after_the_attempt_timeout() {
-    let hangs = |at, _: &_| if at == 0 { Action::Ignore } else { Action::Serve };
-    let cluster = Cluster::start(2, hangs).await;
+    let cluster = Cluster::start(2, hang_at_node_0).await;
     let builder = Client::builder().attempt_timeout(Duration::from_millis(50));
-    let client = builder.connect(&cluster.nodes[1].address).await.unwrap();
+    let client = cluster.connect_with(1, builder).await;
     assert_eq!(client.put(&find_key_on(&[0], 2), b"v").await.unwrap().info.node, NodeId(1));
     let log = cluster.log.lock().unwrap();
     let [(_, first), (_, second), ..] = log.as_slice() else { panic!("{log:?}") };
@@ -79,7 +78,7 @@ async fn attempt_of_a_write_grows_with_its_size_up_to_half_of_its_timeout() {
     let cluster = Cluster::start(2, |_, _| Action::Serve).await;
     let attempt = Duration::from_secs(100);
     let builder = Client::builder().attempt_timeout(attempt).request_timeout(10 * attempt);
-    let client = builder.connect(&cluster.nodes[0].address).await.unwrap();
+    let client = cluster.connect_with(0, builder).await;
     for bytes in [30_000, 40_000, 1_000_000, 4_000_000] {
         client.put(b"k", &vec![7; bytes]).await.unwrap();
     }

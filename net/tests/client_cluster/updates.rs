@@ -5,12 +5,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use coronet_net::client::Sibling;
-use coronet_net::codec::{GetReplyWriter, PutReply, ReplySibling, Request};
+use coronet_net::codec::{GetReplyWriter, PutReply, Request};
 use coronet_net::{ErrorCode, Op};
-use coronet_ring::{Expiry, Hlc};
+use coronet_ring::Hlc;
 
 use super::cluster::{Action, Cluster};
-use crate::fake::ReceivedRequest;
+use crate::fake::{ReceivedRequest, build_sibling};
 
 /// The siblings of one key, numbered in order of arrival. A context is the highest number seen.
 #[derive(Default)]
@@ -34,13 +34,7 @@ impl Register {
         let mut writer = GetReplyWriter::new(&mut body);
         for (number, value) in &self.siblings {
             let hlc = Hlc(u64::from(*number));
-            writer.push(ReplySibling {
-                hlc,
-                tombstone: false,
-                typed: false,
-                expiry: Expiry::NEVER,
-                value,
-            });
+            writer.push(build_sibling(hlc, value));
         }
         writer.finish(|context| context.push(self.written));
         body
@@ -83,9 +77,7 @@ async fn concurrent_updates_merge_all_siblings() {
         let client = client.clone();
         tasks.spawn(async move { client.update(b"k", merge_with_byte(byte)).await.unwrap() });
     }
-    while let Some(done) = tasks.join_next().await {
-        done.unwrap();
-    }
+    tasks.join_all().await;
     let found = client.update(b"k", merge_with_byte(20)).await.unwrap();
     let expected = [1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 20];
     assert_eq!(found.value().unwrap(), Some(&expected[..]));

@@ -9,37 +9,29 @@ fn decode_body(op: Op, body: &[u8]) -> Result<Request<'_>, DecodeError> {
 
 #[test]
 fn request_beyond_a_limit_is_refused() {
-    let mut body = Vec::new();
-    let put = |body: &mut Vec<u8>, key: usize, context: usize, value: usize| {
-        body.clear();
-        body.extend_from_slice(&(key as u32).to_le_bytes());
+    let put = |key: usize, context: usize, value: usize| {
+        let mut body = (key as u32).to_le_bytes().to_vec();
         body.extend_from_slice(&(context as u16).to_le_bytes());
         body.resize(body.len() + key + context + value, 7);
+        body
     };
-    put(&mut body, 64, 0, 256);
-    assert!(decode_body(Op::Put, &body).is_ok());
-    put(&mut body, 65, 0, 0);
-    assert_eq!(decode_body(Op::Put, &body), Err(DecodeError::KeyTooLarge { len: 65, limit: 64 }));
-    assert_eq!(
-        decode_body(Op::Delete, &body),
-        Err(DecodeError::KeyTooLarge { len: 65, limit: 64 })
-    );
-    put(&mut body, 1, 0, 257);
-    assert_eq!(
-        decode_body(Op::Put, &body),
-        Err(DecodeError::ValueTooLarge { len: 257, limit: 256 })
-    );
-    assert_eq!(decode_body(Op::Delete, &body), Err(DecodeError::Trailing(257)));
-    put(&mut body, 0, 0, 1);
-    assert_eq!(decode_body(Op::Put, &body), Err(DecodeError::EmptyKey));
-    put(&mut body, 1, 60_000, 0);
-    assert_eq!(decode_body(Op::Put, &body), Err(DecodeError::ContextTooLarge(60_000)));
-    // A forged length is refused before any bytes are taken.
-    assert_eq!(
-        decode_body(Op::Get, &u32::MAX.to_le_bytes()),
-        Err(DecodeError::KeyTooLarge { len: u32::MAX, limit: 64 })
-    );
-    assert_eq!(decode_body(Op::Stats, b"x"), Err(DecodeError::Trailing(1)));
+    assert!(decode_body(Op::Put, &put(64, 0, 256)).is_ok());
+    let too_many = (MAX_MULTI_GET_KEYS + 1).to_le_bytes();
+    for (op, body, error) in [
+        (Op::Put, put(65, 0, 0), DecodeError::KeyTooLarge { len: 65, limit: 64 }),
+        (Op::Delete, put(65, 0, 0), DecodeError::KeyTooLarge { len: 65, limit: 64 }),
+        (Op::Put, put(1, 0, 257), DecodeError::ValueTooLarge { len: 257, limit: 256 }),
+        (Op::Delete, put(1, 0, 257), DecodeError::Trailing(257)),
+        (Op::Put, put(0, 0, 1), DecodeError::EmptyKey),
+        (Op::Put, put(1, 60_000, 0), DecodeError::ContextTooLarge(60_000)),
+        // A forged length is refused before any bytes are taken.
+        (Op::Get, vec![0xff; 4], DecodeError::KeyTooLarge { len: u32::MAX, limit: 64 }),
+        (Op::Stats, b"x".to_vec(), DecodeError::Trailing(1)),
+        (Op::MultiGet, too_many.to_vec(), DecodeError::OutOfBounds("number of keys")),
+        (Op::MultiGet, vec![0, 0], DecodeError::OutOfBounds("number of keys")),
+    ] {
+        assert_eq!(decode_body(op, &body), Err(error), "{op}");
+    }
     let list = |page_limit, credit| {
         let mut body = Vec::new();
         ListBody { page_limit, credit, prefix: b"", cursor: b"" }.write(&mut body);
@@ -57,12 +49,6 @@ fn request_beyond_a_limit_is_refused() {
     }
     assert!(!keys.push(b"k"), "full");
     assert_eq!(keys.len(), usize::from(MAX_MULTI_GET_KEYS));
-    let too_many = (MAX_MULTI_GET_KEYS + 1).to_le_bytes();
-    assert_eq!(
-        decode_body(Op::MultiGet, &too_many),
-        Err(DecodeError::OutOfBounds("number of keys"))
-    );
-    assert_eq!(decode_body(Op::MultiGet, &[0, 0]), Err(DecodeError::OutOfBounds("number of keys")));
 }
 
 #[test]

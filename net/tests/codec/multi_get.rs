@@ -1,19 +1,14 @@
 //! Results of a MULTI_GET.
 
 use super::*;
+use crate::fake::build_sibling;
 
 #[test]
 fn multi_get_results_round_trip() {
     let mut body = Vec::new();
     let mut writer = MultiGetWriter::new(&mut body);
     let mut found = writer.push_found(2);
-    found.push(ReplySibling {
-        hlc: Hlc(1),
-        tombstone: false,
-        typed: false,
-        expiry: Expiry::NEVER,
-        value: b"v",
-    });
+    found.push(build_sibling(Hlc(1), b"v"));
     found.finish(|context| context.push(9));
     writer.push_not_found(0, |_| {});
     writer.push_error(1, ErrorCode::Corruption);

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use coronet_net::client::Client;
 use coronet_net::codec::{
     ErrorReply, GetReplyWriter, Hello, HelloReply, PutReply, ReplySibling, Request, TopologyNode,
     TopologyReply,
@@ -182,13 +183,7 @@ impl FakeConn {
     pub async fn reply_value(&mut self, request: &ReceivedRequest, value: &[u8]) {
         self.reply(request, Status::Ok, |body| {
             let mut reply = GetReplyWriter::new(body);
-            reply.push(ReplySibling {
-                hlc: Hlc(1),
-                tombstone: false,
-                typed: false,
-                expiry: Expiry::NEVER,
-                value,
-            });
+            reply.push(build_sibling(Hlc(1), value));
             reply.finish(|context| context.extend_from_slice(b"context"));
         })
         .await;
@@ -241,12 +236,24 @@ impl FakeConn {
     }
 }
 
+/// A plain value that never expires.
+pub fn build_sibling(hlc: Hlc, value: &[u8]) -> ReplySibling<'_> {
+    ReplySibling { hlc, tombstone: false, typed: false, expiry: Expiry::NEVER, value }
+}
+
 pub fn encode_frame(header: &ReplyHeader, body: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = Vec::new();
     let mut frame = FrameWriter::reply(&mut out, header);
     body(frame.body());
     frame.finish();
     out
+}
+
+/// Refuses every request with `code`.
+pub async fn refuse_requests(mut conn: FakeConn, code: ErrorCode, retry_after_ms: u32) {
+    while let Some(request) = conn.next().await {
+        conn.reply_error(&request, code, retry_after_ms).await;
+    }
 }
 
 /// Any port of a loopback address that no other test uses. On a shared address, the node of another
@@ -272,6 +279,17 @@ impl FakeNode {
         S: Fn(FakeConn) -> F + Send + Sync + 'static,
     {
         Self::start_at(&allocate_address(), config, serve).await
+    }
+
+    /// Starts a node with the default configuration, and connects a client with the default settings.
+    pub async fn start_with_client<F, S>(serve: S) -> (Self, Client)
+    where
+        F: Future<Output = ()> + Send + 'static,
+        S: Fn(FakeConn) -> F + Send + Sync + 'static,
+    {
+        let node = Self::start(NodeConfig::default(), serve).await;
+        let client = Client::connect(&node.address).await.unwrap();
+        (node, client)
     }
 
     pub async fn start_at<F, S>(address: &str, config: NodeConfig, serve: S) -> Self

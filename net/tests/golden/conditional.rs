@@ -1,13 +1,11 @@
 //! The vectors of conditional writes and linearizable reads.
 
-use coronet_net::codec::{
-    ConditionalReply, GetReplyWriter, PutBody, PutReply, ReplySibling, Request,
-};
-use coronet_net::{Op, RequestFlags, Status};
+use coronet_net::codec::{ConditionalReply, GetReplyWriter, PutBody, PutReply, Request};
+use coronet_net::{Op, RequestFlags};
+use coronet_ring::Hlc;
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
-use coronet_ring::{Expiry, Hlc};
 
-use super::frames::{encode_reply, encode_request};
+use super::frames::{encode_ok, encode_request, write_value};
 
 pub fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
     let encode = |request: Request<'_>| {
@@ -29,8 +27,8 @@ pub fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
 
 pub fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
     vec![
-        ("conditional reply applied", encode_reply(Op::Put, Status::Ok, |_| {}, write_applied)),
-        ("conditional reply failed", encode_reply(Op::Put, Status::Ok, |_| {}, write_failed)),
+        ("conditional reply applied", encode_ok(Op::Put, write_applied)),
+        ("conditional reply failed", encode_ok(Op::Put, write_failed)),
     ]
 }
 
@@ -41,13 +39,5 @@ fn write_applied(body: &mut Vec<u8>) {
 
 fn write_failed(body: &mut Vec<u8>) {
     ConditionalReply::write_start(body, None);
-    let mut found = GetReplyWriter::new(body);
-    found.push(ReplySibling {
-        hlc: Hlc(0x0102),
-        tombstone: false,
-        typed: false,
-        expiry: Expiry::NEVER,
-        value: b"value",
-    });
-    found.finish(|context| context.extend_from_slice(b"ctx"));
+    write_value(body, b"value");
 }

@@ -1,10 +1,11 @@
 //! The vectors of MUTATE and of typed values.
 
 use coronet_net::codec::{GetReplyWriter, PutBody, PutReply, ReplySibling, Request};
-use coronet_net::{Mutation, MutationOp, Op, RequestFlags, Status, TypedValue};
+use coronet_net::{Mutation, MutationOp, Op, RequestFlags, TypedValue};
 use coronet_ring::{Expiry, Hlc};
 
-use super::frames::{encode_reply, encode_request};
+use super::frames::{encode_ok, encode_plain, encode_request};
+use crate::fake::build_sibling;
 
 pub fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
     let fields = Mutation::assign_fields([("city", "rome"), ("name", "ann")]);
@@ -34,7 +35,7 @@ pub fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
         (b"tags".to_vec(), set.clone()),
     ];
     vec![
-        ("mutate reply", encode_reply(Op::Mutate, Status::Ok, |_| {}, write_result)),
+        ("mutate reply", encode_ok(Op::Mutate, write_result)),
         ("get reply with a counter", encode_typed_reply(&TypedValue::Counter(-2))),
         ("get reply with a set", encode_typed_reply(&set)),
         ("get reply with a register", encode_typed_reply(&TypedValue::Register(b"text".to_vec()))),
@@ -45,18 +46,12 @@ pub fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
 /// Writes the body of a GET reply with one typed sibling.
 pub fn write_typed_value(body: &mut Vec<u8>, typed: &TypedValue) {
     let mut reply = GetReplyWriter::new(body);
-    reply.push(ReplySibling {
-        hlc: Hlc(0x0102),
-        tombstone: false,
-        typed: true,
-        expiry: Expiry::NEVER,
-        value: &typed.encode(),
-    });
+    reply.push(ReplySibling { typed: true, ..build_sibling(Hlc(0x0102), &typed.encode()) });
     reply.finish(|context| context.extend_from_slice(b"ctx"));
 }
 
 fn encode_typed_reply(typed: &TypedValue) -> Vec<u8> {
-    encode_reply(Op::Get, Status::Ok, |_| {}, |body| write_typed_value(body, typed))
+    encode_ok(Op::Get, |body| write_typed_value(body, typed))
 }
 
 fn write_result(body: &mut Vec<u8>) {
@@ -65,7 +60,7 @@ fn write_result(body: &mut Vec<u8>) {
 
 fn encode_mutation(mutation: Mutation, context: &[u8]) -> Vec<u8> {
     let value = mutation.encode();
-    encode_request(Request::Mutate(PutBody { key: b"key", context, value: &value }), None, |_| {})
+    encode_plain(Request::Mutate(PutBody { key: b"key", context, value: &value }))
 }
 
 fn encode_touch() -> Vec<u8> {

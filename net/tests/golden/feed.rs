@@ -1,14 +1,12 @@
 //! The vectors of WATCH.
 
-use coronet_net::codec::{
-    ChangeFormat, ChangedKey, GetReplyWriter, ReplySibling, Request, WatchBody, WatchPage,
-};
-use coronet_net::{Op, Status, TypedValue};
+use coronet_net::codec::{ChangeFormat, ChangedKey, GetReplyWriter, Request, WatchBody, WatchPage};
+use coronet_net::{Op, TypedValue};
 use coronet_ring::feed::position::FeedOrigin;
-use coronet_ring::{Conflicts, Expiry, Hlc, KeyspaceId};
+use coronet_ring::{Conflicts, Hlc, KeyspaceId};
 
 use super::data_types::write_typed_value;
-use super::frames::{encode_reply, encode_request};
+use super::frames::{encode_ok, encode_plain, encode_request, write_value};
 
 const WRITTEN_AT: Hlc = Hlc(0x0102);
 
@@ -23,20 +21,20 @@ pub fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
     let oldest = WatchBody { origin: FeedOrigin::Oldest, prefix: b"", ..now };
     let resumed = WatchBody { position: b"position", ..now };
     vec![
-        ("watch request from now", encode_request(Request::Watch(now), None, |_| {})),
+        ("watch request from now", encode_plain(Request::Watch(now))),
         (
             "watch request from the oldest change",
             encode_request(Request::Watch(oldest), None, |header| {
                 header.keyspace = KeyspaceId::of("carts");
             }),
         ),
-        ("watch request from a position", encode_request(Request::Watch(resumed), None, |_| {})),
+        ("watch request from a position", encode_plain(Request::Watch(resumed))),
     ]
 }
 
 pub fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
-    let value = encode_state(|body| write_plain_value(body, Some(b"anna")));
-    let deletion = encode_state(|body| write_plain_value(body, None));
+    let value = encode_state(|body| write_value(body, b"anna"));
+    let deletion = encode_state(|body| GetReplyWriter::new(body).finish(|it| it.extend(b"ctx")));
     let counter = encode_state(|body| write_typed_value(body, &TypedValue::Counter(-2)));
     let put = ChangedKey { key: b"user/1", object: &value };
     let changes = vec![
@@ -66,7 +64,7 @@ pub fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 fn encode_page(page: WatchPage<'_>) -> Vec<u8> {
-    encode_reply(Op::Watch, Status::Ok, |_| {}, |body| page.write(body))
+    encode_ok(Op::Watch, |body| page.write(body))
 }
 
 /// Encodes the state of a key in [`ChangeFormat::GetReply`].
@@ -74,18 +72,4 @@ fn encode_state(write_reply: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut state = WRITTEN_AT.0.to_le_bytes().to_vec();
     write_reply(&mut state);
     state
-}
-
-fn write_plain_value(body: &mut Vec<u8>, value: Option<&[u8]>) {
-    let mut reply = GetReplyWriter::new(body);
-    if let Some(value) = value {
-        reply.push(ReplySibling {
-            hlc: WRITTEN_AT,
-            tombstone: false,
-            typed: false,
-            expiry: Expiry::NEVER,
-            value,
-        });
-    }
-    reply.finish(|context| context.extend_from_slice(b"ctx"));
 }

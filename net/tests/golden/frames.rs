@@ -7,13 +7,15 @@ use coronet_net::codec::{
     StatsReply, TopologyNode, TopologyReply,
 };
 use coronet_net::{
-    Consistency, Durability, ErrorCode, FrameWriter, Limits, Op, Quorum, QuorumMode, ReplyFlags,
-    ReplyHeader, RequestFlags, RequestHeader, Status,
+    Consistency, Durability, ErrorCode, Limits, Op, Quorum, QuorumMode, ReplyFlags, ReplyHeader,
+    RequestFlags, RequestHeader, Status,
 };
 use coronet_ring::{
     CoreId, Epoch, Expiry, Hlc, Incarnation, KeyspaceId, NodeId, PartitionId, PlacedNode,
     PlacementTable,
 };
+
+use crate::fake::{build_sibling, encode_frame};
 
 pub fn encode_request(
     request: Request<'_>,
@@ -35,11 +37,24 @@ pub fn encode_reply(
 ) -> Vec<u8> {
     let mut header = ReplyHeader::new(op.to_u8(), 7, status);
     change(&mut header);
-    let mut out = Vec::new();
-    let mut frame = FrameWriter::reply(&mut out, &header);
-    body(frame.body());
-    frame.finish();
-    out
+    encode_frame(&header, body)
+}
+
+/// A request with the default header and no token.
+pub fn encode_plain(request: Request<'_>) -> Vec<u8> {
+    encode_request(request, None, |_| {})
+}
+
+/// A successful reply with the default header.
+pub fn encode_ok(op: Op, body: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    encode_reply(op, Status::Ok, |_| {}, body)
+}
+
+/// Writes the body of a GET reply with one plain sibling.
+pub fn write_value(body: &mut Vec<u8>, value: &[u8]) {
+    let mut reply = GetReplyWriter::new(body);
+    reply.push(build_sibling(Hlc(0x0102), value));
+    reply.finish(|context| context.extend_from_slice(b"ctx"));
 }
 
 pub fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
@@ -53,8 +68,9 @@ pub fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
         settings: Settings::encode([("n", "3"), ("compaction", "tiered")], &mut settings),
     };
     let put = PutBody { key: b"key", context: b"", value: b"value" };
+    let list = ListBody { page_limit: 1000, credit: 4, prefix: b"docs/", cursor: b"" };
     vec![
-        ("ping request", encode_request(Request::Ping(b"hi"), None, |_| {})),
+        ("ping request", encode_plain(Request::Ping(b"hi"))),
         (
             "hello request",
             encode_request(Request::Hello(Hello::new(CoreId::ANY, "cli")), None, |header| {
@@ -76,39 +92,23 @@ pub fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
         ),
         ("hello request with a password", encode_login()),
         ("put request with all flagged fields", encode_flagged_put(put)),
-        ("get request", encode_request(Request::Get { key: b"key" }, None, |_| {})),
+        ("get request", encode_plain(Request::Get { key: b"key" })),
         (
             "delete request",
-            encode_request(
-                Request::Delete(DeleteBody { key: b"key", context: b"ctx" }),
-                None,
-                |_| {},
-            ),
+            encode_plain(Request::Delete(DeleteBody { key: b"key", context: b"ctx" })),
         ),
-        ("multi_get request", encode_request(Request::MultiGet(keys.as_list()), None, |_| {})),
-        (
-            "list request",
-            encode_request(
-                Request::List(ListBody {
-                    page_limit: 1000,
-                    credit: 4,
-                    prefix: b"docs/",
-                    cursor: b"",
-                }),
-                None,
-                |_| {},
-            ),
-        ),
-        ("stats request", encode_request(Request::Stats, None, |_| {})),
-        ("route request", encode_request(Request::Route { key: b"key" }, None, |_| {})),
-        ("topology request", encode_request(Request::Topology, None, |_| {})),
+        ("multi_get request", encode_plain(Request::MultiGet(keys.as_list()))),
+        ("list request", encode_plain(Request::List(list))),
+        ("stats request", encode_plain(Request::Stats)),
+        ("route request", encode_plain(Request::Route { key: b"key" })),
+        ("topology request", encode_plain(Request::Topology)),
         (
             "put request in a keyspace",
             encode_request(Request::Put(put), Some(*b"0123456789abcdef"), |header| {
                 header.keyspace = KeyspaceId::of("carts");
             }),
         ),
-        ("keyspace request", encode_request(Request::Keyspace(create), None, |_| {})),
+        ("keyspace request", encode_plain(Request::Keyspace(create))),
     ]
 }
 
@@ -154,122 +154,36 @@ pub fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
         header.owner = CoreId(1);
         header.epoch = Epoch(1);
     };
+    let set_forwarded = |header: &mut ReplyHeader| {
+        set_route(header);
+        header.flags = ReplyFlags::FORWARDED;
+    };
+    let node_id = build_hello_reply().node_id;
+    let route =
+        RouteReply { partition: PartitionId(515), core: CoreId(1), epoch: Epoch(1), node_id };
+    let busy = ErrorReply { retry_after_ms: 20, text: "queue full" };
     let ok = Status::Ok;
     vec![
-        ("ping reply", encode_reply(Op::Ping, ok, |_| {}, |body| body.extend_from_slice(b"hi"))),
-        ("delete reply", encode_reply(Op::Delete, ok, |_| {}, write_acknowledgment)),
-        (
-            "hello reply",
-            encode_reply(Op::Hello, ok, |_| {}, |body| build_hello_reply().write(body)),
-        ),
+        ("ping reply", encode_ok(Op::Ping, |body| body.extend_from_slice(b"hi"))),
+        ("delete reply", encode_ok(Op::Delete, write_acknowledgment)),
+        ("hello reply", encode_ok(Op::Hello, |body| build_hello_reply().write(body))),
         ("put reply", encode_reply(Op::Put, ok, set_route, write_acknowledgment)),
-        (
-            "get reply",
-            encode_reply(
-                Op::Get,
-                ok,
-                |header| {
-                    set_route(header);
-                    header.flags = ReplyFlags::FORWARDED;
-                },
-                |body| {
-                    let mut reply = GetReplyWriter::new(body);
-                    reply.push(ReplySibling {
-                        hlc: Hlc(0x0102),
-                        tombstone: false,
-                        typed: false,
-                        expiry: Expiry::NEVER,
-                        value: b"value",
-                    });
-                    reply.finish(|context| context.extend_from_slice(b"ctx"));
-                },
-            ),
-        ),
+        ("get reply", encode_reply(Op::Get, ok, set_forwarded, |body| write_value(body, b"value"))),
         (
             "get reply not found",
             encode_reply(Op::Get, Status::NotFound, set_route, |body| {
                 GetReplyWriter::new(body).finish(|_| {})
             }),
         ),
-        ("get reply with two siblings", encode_reply(Op::Get, ok, |_| {}, write_two_siblings)),
-        (
-            "multi_get reply",
-            encode_reply(
-                Op::MultiGet,
-                ok,
-                |_| {},
-                |body| {
-                    let mut results = MultiGetWriter::new(body);
-                    let mut found = results.push_found(1);
-                    found.push(ReplySibling {
-                        hlc: Hlc(0x0102),
-                        tombstone: false,
-                        typed: false,
-                        expiry: Expiry::NEVER,
-                        value: b"v",
-                    });
-                    found.finish(|_| {});
-                    results.push_error(0, ErrorCode::Corruption);
-                    results.finish();
-                },
-            ),
-        ),
+        ("get reply with two siblings", encode_ok(Op::Get, write_two_siblings)),
+        ("multi_get reply", encode_ok(Op::MultiGet, write_results)),
         (
             "list reply",
-            encode_reply(
-                Op::List,
-                ok,
-                |header| header.partition = PartitionId(512),
-                |body| {
-                    let mut page = ListPageWriter::new(body);
-                    page.push(ListEntry {
-                        key: b"docs/a",
-                        siblings: 1,
-                        bytes: 5,
-                        hlc: Hlc(0x0102),
-                    });
-                    page.finish(|cursor| cursor.extend_from_slice(b"cursor"));
-                },
-            ),
+            encode_reply(Op::List, ok, |it| it.partition = PartitionId(512), write_page),
         ),
-        (
-            "stats reply",
-            encode_reply(Op::Stats, ok, |_| {}, |body| StatsReply::write(body, [("puts", 3)])),
-        ),
-        (
-            "route reply",
-            encode_reply(
-                Op::Route,
-                ok,
-                |_| {},
-                |body| {
-                    RouteReply {
-                        partition: PartitionId(515),
-                        core: CoreId(1),
-                        epoch: Epoch(1),
-                        node_id: build_hello_reply().node_id,
-                    }
-                    .write(body);
-                },
-            ),
-        ),
-        (
-            "keyspace reply",
-            encode_reply(
-                Op::Keyspace,
-                Status::Ok,
-                |_| {},
-                |body| {
-                    let info = KeyspaceInfo {
-                        id: KeyspaceId::of("carts"),
-                        version: 1,
-                        name: "carts".to_owned(),
-                        settings: vec![("n".to_owned(), "3".to_owned())],
-                    };
-                    KeyspaceReply { keyspaces: vec![info] }.write(body);
-                },
-            ),
-        ),
+        ("stats reply", encode_ok(Op::Stats, |body| StatsReply::write(body, [("puts", 3)]))),
+        ("route reply", encode_ok(Op::Route, |body| route.write(body))),
+        ("keyspace reply", encode_ok(Op::Keyspace, write_keyspaces)),
         (
             "topology reply",
             encode_reply(
@@ -279,17 +193,7 @@ pub fn encode_replies() -> Vec<(&'static str, Vec<u8>)> {
                 |body| build_topology_reply().write(body),
             ),
         ),
-        (
-            "error reply",
-            encode_reply(
-                Op::Put,
-                ErrorCode::Busy.into(),
-                |_| {},
-                |body| {
-                    ErrorReply { retry_after_ms: 20, text: "queue full" }.write(body);
-                },
-            ),
-        ),
+        ("error reply", encode_reply(Op::Put, ErrorCode::Busy.into(), |_| {}, |it| busy.write(it))),
     ]
 }
 
@@ -322,15 +226,34 @@ fn write_acknowledgment(body: &mut Vec<u8>) {
 }
 
 fn write_two_siblings(body: &mut Vec<u8>) {
-    let expiring = ReplySibling {
-        hlc: Hlc(0x0102),
-        tombstone: false,
-        typed: false,
-        expiry: Expiry(61_000),
-        value: b"a",
-    };
+    let expiring = ReplySibling { expiry: Expiry(61_000), ..build_sibling(Hlc(0x0102), b"a") };
     let mut reply = GetReplyWriter::new(body);
     reply.push(expiring);
-    reply.push(ReplySibling { hlc: Hlc(0x0103), expiry: Expiry::NEVER, value: b"b", ..expiring });
+    reply.push(build_sibling(Hlc(0x0103), b"b"));
     reply.finish(|context| context.extend_from_slice(b"ctx"));
+}
+
+fn write_results(body: &mut Vec<u8>) {
+    let mut results = MultiGetWriter::new(body);
+    let mut found = results.push_found(1);
+    found.push(build_sibling(Hlc(0x0102), b"v"));
+    found.finish(|_| {});
+    results.push_error(0, ErrorCode::Corruption);
+    results.finish();
+}
+
+fn write_page(body: &mut Vec<u8>) {
+    let mut page = ListPageWriter::new(body);
+    page.push(ListEntry { key: b"docs/a", siblings: 1, bytes: 5, hlc: Hlc(0x0102) });
+    page.finish(|cursor| cursor.extend_from_slice(b"cursor"));
+}
+
+fn write_keyspaces(body: &mut Vec<u8>) {
+    let info = KeyspaceInfo {
+        id: KeyspaceId::of("carts"),
+        version: 1,
+        name: "carts".to_owned(),
+        settings: vec![("n".to_owned(), "3".to_owned())],
+    };
+    KeyspaceReply { keyspaces: vec![info] }.write(body);
 }

@@ -4,16 +4,16 @@ use std::collections::{BTreeSet, VecDeque};
 
 use coronet_probe::{Bug, Watch};
 use coronet_ring::coordinate::Effect;
-use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ListRequest, ReplicaLookup};
+use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ReplicaLookup};
 use coronet_ring::coordinate::lookahead::ChunkRoom;
 use coronet_ring::coordinate::outcome::{ListPosition, Page, RequestOutcome};
 use coronet_ring::quorum::{Peer, QuorumSize, ReplicaSet};
 use coronet_ring::rpc::listing::{Chunk, KeySummary, PartitionKeys};
 use coronet_ring::rpc::{Call, ReplicaError, Reply};
-use coronet_ring::{Conflicts, NodeId, PartitionId, PartitionMap, Subpartition};
+use coronet_ring::{NodeId, PartitionId, PartitionMap, Subpartition};
 use proptest::prelude::*;
 
-use super::world::DEADLINE;
+use super::world::build_list_request;
 
 /// N = 3. Node `n` has `n % 3 + 2` data cores. Each key is missing on one of its replicas.
 #[derive(Default)]
@@ -120,15 +120,7 @@ impl Cluster {
     }
 
     fn list_page(&mut self, from: ListPosition, limit: u32) -> Page {
-        let request = ListRequest {
-            prefix: Vec::new(),
-            from,
-            limit,
-            quorum: QuorumSize::Quorum,
-            conflicts: Conflicts::Siblings,
-            wall_millis: 0,
-            deadline: DEADLINE,
-        };
+        let request = build_list_request(b"", from, limit, QuorumSize::Quorum);
         let mut effects = Vec::new();
         let mut list = ListCoordinator::start(request, self, 0, &mut effects);
         let mut responses = VecDeque::new();

@@ -23,6 +23,11 @@ fn is_written(outcome: &RequestOutcome) -> bool {
     matches!(outcome, RequestOutcome::Written { .. })
 }
 
+/// Nodes that store any key.
+fn count_stores(world: &World) -> usize {
+    world.nodes.values().filter(|node| !node.store.is_empty()).count()
+}
+
 /// `known`: whether the coordinator knows from the start that the replicas are down.
 #[test]
 fn every_quorum_holds_with_any_number_of_replicas_down() {
@@ -46,7 +51,7 @@ fn check_strict_quorum(n: usize, w: usize, r: usize, down: usize, known: bool) {
     (1..=down).for_each(|node| world.set_down(node, true, known));
     let outcome =
         world.put(KEY, build_put_request(b"v", QuorumSize::Count(w as u8), QuorumMode::Strict));
-    let stored = world.nodes.values().filter(|node| !node.store.is_empty()).count();
+    let stored = count_stores(&world);
     match &outcome {
         RequestOutcome::Written { acks, .. } => {
             assert!(n - down >= w, "{case}");
@@ -106,8 +111,7 @@ fn check_sloppy_quorum(n: usize, w: usize, r: usize, down: usize, known: bool) {
     let RequestOutcome::Written { acks, .. } = &outcome else { panic!("{case}: {outcome:?}") };
     assert!(usize::from(acks.acknowledgments) >= w, "{case}");
     assert!(down < n || acks.sloppy, "{case}: only fallbacks were reachable");
-    let stored = world.nodes.values().filter(|node| !node.store.is_empty()).count();
-    assert_eq!(stored, n, "{case}: one fallback for each replica that is down");
+    assert_eq!(count_stores(&world), n, "{case}: one fallback for each replica that is down");
     let read = world.get(KEY, build_get_request(QuorumSize::Count(r as u8), QuorumMode::Sloppy));
     assert_eq!(decode_values(&read), [b"v".to_vec()], "{case}: {read:?}");
     world.heal_cluster();
@@ -127,8 +131,7 @@ fn quorum_out_of_range_is_refused() {
                 RequestOutcome::Failed(CoordinationError::InvalidQuorum { requested, replicas });
             assert_eq!(world.put(KEY, build_put_request(b"v", quorum, mode)), refused);
             assert_eq!(world.get(KEY, build_get_request(quorum, mode)), refused);
-            let stored = world.nodes.values().filter(|node| !node.store.is_empty()).count();
-            assert_eq!(stored, 0, "nothing was written");
+            assert_eq!(count_stores(&world), 0, "nothing was written");
         }
     }
 }

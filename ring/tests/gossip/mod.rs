@@ -208,21 +208,16 @@ fn concurrent_keyspace_definitions_converge() {
 #[test]
 fn invalid_keyspaces_are_refused() {
     let mut node = Gossip::new(build_member(0), build_config(1));
+    let valid = || build_keyspace("k");
     let refused = |k: KeyspaceDefinition| k.validate().err();
     assert_eq!(refused(build_keyspace("")), Some(KeyspaceError::Name));
-    assert_eq!(
-        refused(KeyspaceDefinition { w: 4, ..build_keyspace("k") }),
-        Some(KeyspaceError::Quorum)
-    );
-    assert_eq!(
-        refused(KeyspaceDefinition { n: 17, ..build_keyspace("k") }),
-        Some(KeyspaceError::Quorum)
-    );
+    for quorum in [KeyspaceDefinition { w: 4, ..valid() }, KeyspaceDefinition { n: 17, ..valid() }]
+    {
+        assert_eq!(refused(quorum), Some(KeyspaceError::Quorum));
+    }
     let unsorted = vec![("b".into(), String::new()), ("a".into(), String::new())];
-    assert_eq!(
-        node.define_keyspace(KeyspaceDefinition { options: unsorted, ..build_keyspace("k") }),
-        Err(KeyspaceError::Options)
-    );
+    let unsorted = KeyspaceDefinition { options: unsorted, ..valid() };
+    assert_eq!(node.define_keyspace(unsorted), Err(KeyspaceError::Options));
 }
 
 #[test]
@@ -315,12 +310,8 @@ fn large_delta_is_split_over_several_rounds() {
     let mut cluster = Cluster::new(2, 2, 21, 0);
     for n in 0..600 {
         let options = (0..4).map(|o| (format!("{o}"), "x".repeat(60))).collect();
-        cluster.nodes[0]
-            .define_keyspace(KeyspaceDefinition {
-                options,
-                ..build_keyspace(&format!("keyspace-{n}"))
-            })
-            .unwrap();
+        let keyspace = KeyspaceDefinition { options, ..build_keyspace(&format!("keyspace-{n}")) };
+        cluster.nodes[0].define_keyspace(keyspace).unwrap();
     }
     assert!(cluster.await_convergence(30) > 2, "more than one message was needed");
     assert!(cluster.largest < 2 * MAX_DELTA_BYTES, "{}", cluster.largest);

@@ -109,12 +109,8 @@ impl World {
         if let Some(log) = &mut node.log {
             if self.has_reports {
                 let is_reachable = |other| reachable.contains(&other);
-                node.outputs.push_back(log.follow_cluster(
-                    &node.known,
-                    &peers,
-                    self.now,
-                    &is_reachable,
-                ));
+                let output = log.follow_cluster(&node.known, &peers, self.now, &is_reachable);
+                node.outputs.push_back(output);
             }
             let output = log.tick(self.now, random, |other| reachable.contains(&other));
             node.outputs.push_back(output);

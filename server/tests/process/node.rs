@@ -1,8 +1,7 @@
 //! The real `coronetd` on loopback: start, stop, kill, change of cores, refusals.
 
 use std::fs::File;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -14,8 +13,8 @@ use coronet_server::daemon::DevCommand;
 
 use crate::support;
 use crate::support::{
-    Node, PROCESS_TIMEOUT, build_command, create_dir, list_children, reserve_cluster_ports,
-    reserve_port, run_to_end,
+    Node, PROCESS_TIMEOUT, assert_refusal, build_command, create_dir, exchange_text, list_children,
+    reserve_cluster_ports, reserve_port, run_to_end, wait_for, wait_for_line,
 };
 
 fn make_key(n: u32) -> Vec<u8> {
@@ -128,10 +127,9 @@ fn dev_cluster_serves_and_ends_with_its_parent() {
     let all = RequestOptions::new().r(Quorum::ALL).w(Quorum::ALL);
     assert!(Client::connect(at(0)).unwrap().topology().unwrap().unwrap().table.is_some());
     let started = Instant::now();
-    while Client::connect(at(0)).unwrap().put_with(b"k", b"v", &all).is_err() {
-        assert!(started.elapsed() < PROCESS_TIMEOUT, "the nodes did not form a cluster");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_for("the nodes form a cluster", || {
+        Client::connect(at(0)).unwrap().put_with(b"k", b"v", &all).is_ok()
+    });
     for node in 0..3 {
         // The write has shown only that its coordinator reaches all nodes.
         let found = loop {
@@ -190,11 +188,7 @@ fn huge_pages_are_populated_once_a_node_has_data() {
     for n in 0..48 {
         client.put(&make_key(n), &vec![7; 1 << 20]).unwrap();
     }
-    let started = Instant::now();
-    while !has_vm_flag(&maps, "hg") {
-        assert!(started.elapsed() < PROCESS_TIMEOUT, "no memory was prefaulted");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_for("memory is prefaulted", || has_vm_flag(&maps, "hg"));
 }
 
 fn run_daemon(args: &[&str]) -> Output {
@@ -204,15 +198,6 @@ fn run_daemon(args: &[&str]) -> Output {
 /// Checks the exit code and that standard error is one line with these words.
 fn assert_refused(args: &[&str], code: i32, words: &[&str]) {
     assert_refusal(&run_daemon(args), code, words);
-}
-
-fn assert_refusal(output: &Output, code: i32, words: &[&str]) {
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{text}");
-    assert_eq!(text.trim_end().lines().count(), 1, "{text}");
-    for word in words {
-        assert!(text.contains(word), "`{word}` is missing: {text}");
-    }
 }
 
 #[test]
@@ -298,33 +283,27 @@ fn invalid_settings_prevent_the_start() {
     assert!(String::from_utf8_lossy(&version.stdout).contains(env!("CARGO_PKG_VERSION")));
 }
 
+/// Runs `coronetd` without `dev`, and does not wait for it.
+fn start_daemon(args: &[&str], addr: SocketAddr, log: &Path) -> Node {
+    let child = build_command().args(args).stderr(File::create(log).unwrap()).spawn().unwrap();
+    Node { child, addr, usage_hint: Vec::new() }
+}
+
 #[test]
 fn node_serves_on_its_configured_address() {
     let dir = create_dir();
     let file = dir.path().join("coronet.toml");
     let data = dir.path().join("data");
     let port = reserve_port();
-    std::fs::write(
-        &file,
-        format!(
-            "data_dir = '{}'\n[listen]\nclients = '127.0.0.1:{port}'\n[cores]\ndata = 1\n",
-            data.display()
-        ),
-    )
-    .unwrap();
+    let settings = format!(
+        "data_dir = '{}'\n[listen]\nclients = '127.0.0.1:{port}'\n[cores]\ndata = 1\n",
+        data.display()
+    );
+    std::fs::write(&file, settings).unwrap();
     let log = dir.path().join("log");
-    let child = build_command()
-        .args(["--config", file.to_str().unwrap()])
-        .stderr(File::create(&log).unwrap())
-        .spawn()
-        .unwrap();
     let addr = SocketAddr::from(([127, 0, 0, 1], port));
-    let node = Node { child, addr, usage_hint: Vec::new() };
-    let started = Instant::now();
-    while !std::fs::read_to_string(&log).unwrap().contains("ready") {
-        assert!(started.elapsed() < PROCESS_TIMEOUT, "not ready");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    let node = start_daemon(&["--config", file.to_str().unwrap()], addr, &log);
+    wait_for_line(&log, "ready");
     put_keys(&node.connect_client(), 0..20);
     node.stop();
     let log = std::fs::read_to_string(&log).unwrap();
@@ -338,17 +317,9 @@ fn start_without_settings_keeps_the_data_cores_of_the_directory() {
     let addr = SocketAddr::from(([127, 0, 0, 1], support::reserve_port()));
     let logs = create_dir();
     let log = logs.path().join("log");
-    let child = build_command()
-        .args(["--data-dir", dir.path().to_str().unwrap(), "--listen", &addr.to_string()])
-        .stderr(File::create(&log).unwrap())
-        .spawn()
-        .unwrap();
-    let node = Node { child, addr, usage_hint: Vec::new() };
-    let started = Instant::now();
-    while !std::fs::read_to_string(&log).unwrap().contains(" ready: ") {
-        assert!(started.elapsed() < PROCESS_TIMEOUT, "not ready");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    let args = ["--data-dir", dir.path().to_str().unwrap(), "--listen", &addr.to_string()];
+    let node = start_daemon(&args, addr, &log);
+    wait_for_line(&log, " ready: ");
     assert_eq!(node.connect_client().stats().unwrap().get("node.data_cores"), Some(1));
     node.stop();
     let log = std::fs::read_to_string(&log).unwrap();
@@ -358,13 +329,8 @@ fn start_without_settings_keeps_the_data_cores_of_the_directory() {
 /// Sends one HTTP request and returns the whole response, after which the node closes the
 /// connection.
 fn exchange_http(node: &Node, request: &str) -> String {
-    let mut socket = TcpStream::connect((node.addr.ip(), node.addr.port() + 2)).unwrap();
-    socket.set_read_timeout(Some(PROCESS_TIMEOUT)).unwrap();
     let request = request.replace("\r\n\r\n", "\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    socket.write_all(request.as_bytes()).unwrap();
-    let mut response = String::new();
-    socket.read_to_string(&mut response).unwrap();
-    response
+    exchange_text(node.addr.port() + 2, &request)
 }
 
 #[test]
@@ -396,17 +362,9 @@ fn http_and_binary_clients_see_the_same_data() {
 fn redis_clients_are_served_if_enabled() {
     let port = reserve_port();
     let node = Node::start_dev(&["--resp", &port.to_string()]);
-    let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    socket.set_read_timeout(Some(PROCESS_TIMEOUT)).unwrap();
-    socket
-        .write_all(b"SET greeting hello EX 100\r\nGET greeting\r\nPERSIST greeting\r\nQUIT\r\n")
-        .unwrap();
-    let mut replies = String::new();
-    socket.read_to_string(&mut replies).unwrap();
-    assert_eq!(replies, "+OK\r\n$5\r\nhello\r\n:1\r\n+OK\r\n");
-    assert_eq!(
-        node.connect_client().get(b"greeting").unwrap().value().unwrap(),
-        Some(&b"hello"[..])
-    );
+    let commands = "SET greeting hello EX 100\r\nGET greeting\r\nPERSIST greeting\r\nQUIT\r\n";
+    assert_eq!(exchange_text(port, commands), "+OK\r\n$5\r\nhello\r\n:1\r\n+OK\r\n");
+    let found = node.connect_client().get(b"greeting").unwrap();
+    assert_eq!(found.value().unwrap(), Some(&b"hello"[..]));
     node.stop();
 }

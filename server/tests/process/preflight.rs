@@ -3,31 +3,17 @@
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use crate::prerequisite::require;
-use crate::support::{Node, create_dir, reserve_port, run_to_end};
+use crate::support::{Node, assert_refusal, create_dir, remove_settings, reserve_port, run_to_end};
 
 /// Starts `coronetd` with `sh -c SCRIPT`, which must end with `exec "$@"`.
 fn wrap_in_shell(script: &str, args: &[&str]) -> Command {
     let mut command = Command::new("sh");
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("CORONET_") {
-            command.env_remove(name);
-        }
-    }
+    remove_settings(&mut command);
     command.args(["-c", script, "sh", env!("CARGO_BIN_EXE_coronetd")]).args(args);
     command
-}
-
-/// Checks the exit code and that standard error is one line with these words.
-fn assert_refusal(output: &Output, code: i32, words: &[&str]) {
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{text}");
-    assert_eq!(text.trim_end().lines().count(), 1, "{text}");
-    for word in words {
-        assert!(text.contains(word), "`{word}` is missing: {text}");
-    }
 }
 
 fn build_dev_args(dir: &Path) -> [&str; 5] {

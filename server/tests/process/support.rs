@@ -1,7 +1,7 @@
 //! `coronetd` as a child process.
 
-use std::io::{BufRead, BufReader};
-use std::net::{SocketAddr, TcpListener};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -11,13 +11,18 @@ use coronet_net::client::blocking::Client;
 
 pub const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub fn build_command() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_coronetd"));
+/// The server rejects unknown variables, such as those that configure the tests.
+pub fn remove_settings(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CORONET_") {
             command.env_remove(name);
         }
     }
+}
+
+pub fn build_command() -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_coronetd"));
+    remove_settings(&mut command);
     // The temporary directories may be on a tmpfs.
     command.env("CORONET_WRITE_ALLOW_VOLATILE_DISK", "true");
     // Otherwise each data core begins by zeroing 160 MiB, and the tests wait for the disk.
@@ -90,14 +95,8 @@ impl Node {
     }
 
     pub fn wait(&mut self) -> ExitStatus {
-        let started = Instant::now();
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status;
-            }
-            assert!(started.elapsed() < PROCESS_TIMEOUT, "the node does not end");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait_for("the node ends", || self.child.try_wait().unwrap().is_some());
+        self.child.wait().unwrap()
     }
 
     pub fn stop(mut self) {
@@ -141,4 +140,35 @@ pub fn run_to_end(command: &mut Command) -> Output {
         std::thread::sleep(Duration::from_millis(5));
     }
     child.wait_with_output().unwrap()
+}
+
+/// Checks the exit code and that standard error is one line with these words.
+pub fn assert_refusal(output: &Output, code: i32, words: &[&str]) {
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{text}");
+    assert_eq!(text.trim_end().lines().count(), 1, "{text}");
+    for word in words {
+        assert!(text.contains(word), "`{word}` is missing: {text}");
+    }
+}
+
+/// Polls `done`; fails after [`PROCESS_TIMEOUT`].
+pub fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !done() {
+        assert!(started.elapsed() < PROCESS_TIMEOUT, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+pub fn wait_for_line(log: &Path, text: &str) {
+    wait_for(text, || std::fs::read_to_string(log).is_ok_and(|log| log.contains(text)));
+}
+
+/// Returns all that arrives until the node closes the connection.
+pub fn exchange_text(port: u16, request: &str) -> String {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    stream.set_read_timeout(Some(PROCESS_TIMEOUT)).unwrap();
+    stream.write_all(request.as_bytes()).unwrap();
+    std::io::read_to_string(stream).unwrap()
 }

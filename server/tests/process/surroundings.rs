@@ -2,7 +2,7 @@
 //! that is killed, variables of other programs.
 
 use std::io::{PipeReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
@@ -13,8 +13,8 @@ use coronet_net::client::blocking::Client;
 use coronet_server::daemon::DevCommand;
 
 use crate::support::{
-    Node, PROCESS_TIMEOUT, build_command, create_dir, list_children, reserve_cluster_ports,
-    reserve_port, run_to_end,
+    Node, PROCESS_TIMEOUT, build_command, create_dir, exchange_text, list_children,
+    reserve_cluster_ports, reserve_port, run_to_end, wait_for, wait_for_line,
 };
 
 /// Starts a node that logs to a pipe. Returns the pipe's reader.
@@ -80,14 +80,6 @@ fn busy_core_does_not_wake_the_watchdog_thread() {
     node.stop();
 }
 
-fn wait_for_line(log: &Path, text: &str) {
-    let started = Instant::now();
-    while !std::fs::read_to_string(log).is_ok_and(|log| log.contains(text)) {
-        assert!(started.elapsed() < PROCESS_TIMEOUT, "{} lacks {text}", log.display());
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 #[test]
 fn sighup_continues_a_renamed_log_in_a_new_file() {
     let dir = create_dir();
@@ -128,11 +120,8 @@ fn systemd_is_notified_on_an_abstract_socket() {
     let name = format!("coronet-test-{}", std::process::id());
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     socket.set_read_timeout(Some(PROCESS_TIMEOUT)).unwrap();
-    let node = Node::start_with(
-        build_command().env("NOTIFY_SOCKET", format!("@{name}")),
-        reserve_port(),
-        &[],
-    );
+    let address = format!("@{name}");
+    let node = Node::start_with(build_command().env("NOTIFY_SOCKET", address), reserve_port(), &[]);
     assert_eq!(receive_state(&socket), "READY=1");
     node.stop();
 }
@@ -183,11 +172,7 @@ fn nodes_of_a_killed_dev_cluster_end_and_free_their_ports() {
     assert_eq!(nodes.len(), 3);
     cluster.send_signal("-KILL");
     cluster.wait();
-    let started = Instant::now();
-    while nodes.iter().any(|pid| is_running(pid)) {
-        assert!(started.elapsed() < PROCESS_TIMEOUT, "the nodes outlive their parent");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_for("the nodes end with their parent", || !nodes.iter().any(|pid| is_running(pid)));
     // The main thread of a node is a zombie before its other threads have released the lock.
     for node in 1..=3 {
         let lock = std::fs::File::open(dir.path().join(format!("node-{node}/LOCK"))).unwrap();
@@ -206,15 +191,8 @@ fn incomplete_dev_cluster_exits_with_the_code_of_the_failed_node() {
     let _taken = TcpListener::bind(("127.0.0.1", port + 10)).unwrap();
     let dir = dir.path().to_str().unwrap();
     let port = port.to_string();
-    let output = run_to_end(build_command().args([
-        "dev",
-        "--nodes",
-        "3",
-        "--data-dir",
-        dir,
-        "--port",
-        &port,
-    ]));
+    let args = ["dev", "--nodes", "3", "--data-dir", dir, "--port", &port];
+    let output = run_to_end(build_command().args(args));
     let log = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(78), "{log}");
     assert!(log.contains("node 2 failed"), "{log}");
@@ -226,11 +204,8 @@ fn dev_cluster_whose_killed_node_serves_again_exits_with_0() {
     let cluster = Node::start_on(port, &["--nodes", "2"]);
     let nodes = list_children(cluster.child.id());
     assert!(Command::new("kill").args(["-KILL", &nodes[0]]).status().unwrap().success());
-    let started = Instant::now();
-    while !(1..=2).any(|node| DevCommand::Start { node }.send(port).is_ok()) {
-        assert!(started.elapsed() < PROCESS_TIMEOUT, "the node does not start again");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let start = |node| DevCommand::Start { node }.send(port).is_ok();
+    wait_for("the node starts again", || (1..=2).any(start));
     cluster.stop();
 }
 
@@ -247,9 +222,7 @@ fn client_above_the_connection_limit_is_told_in_its_protocol() {
         (port + 2, "GET /kv/a HTTP/1.1\r\n\r\n", "HTTP/1.1 503"),
         (resp, "PING\r\n", "-ERR max number of clients reached"),
     ] {
-        let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        stream.write_all(request.as_bytes()).unwrap();
-        let reply = std::io::read_to_string(stream).unwrap();
+        let reply = exchange_text(port, request);
         assert!(reply.starts_with(expected), "{reply}");
     }
     node.stop();

@@ -118,11 +118,8 @@ impl Nodes {
 
 /// A client that sends all requests to one node.
 pub fn connect_pinned(node: &Node) -> Client {
-    Client::connect_with(
-        client::Client::builder().pinned().request_timeout(WAIT_TIMEOUT),
-        node.addr.to_string(),
-    )
-    .unwrap()
+    let settings = client::Client::builder().pinned().request_timeout(WAIT_TIMEOUT);
+    Client::connect_with(settings, node.addr.to_string()).unwrap()
 }
 
 pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
@@ -184,13 +181,8 @@ fn one_node_grows_to_three_under_load() {
     // Every key now survives the loss of any node.
     drop(nodes.running.remove(0));
     wait_until("the others notice", || {
-        connect_pinned(&nodes.running[0])
-            .topology()
-            .unwrap()
-            .unwrap()
-            .nodes
-            .iter()
-            .any(|node| !node.alive)
+        let topology = connect_pinned(&nodes.running[0]).topology().unwrap().unwrap();
+        topology.nodes.iter().any(|node| !node.alive)
     });
     nodes.check_keys(&written);
 }

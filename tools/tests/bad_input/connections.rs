@@ -41,15 +41,21 @@ impl RawClient {
 
     fn connect_with_hello(server: &Server) -> (RawClient, HelloReply) {
         let mut client = RawClient::connect(server);
-        client.send_bytes(&encode_frame(
-            &Request::Hello(Hello::new(CoreId::ANY, "bad input test")),
-            1,
-        ));
+        let hello = Hello::new(CoreId::ANY, "bad input test");
+        client.send_bytes(&encode_frame(&Request::Hello(hello), 1));
         let reply = client.read_reply(|reply| {
             assert_eq!(reply.header.status, Status::Ok);
             HelloReply::decode(reply.body).unwrap()
         });
         (client, reply.expect("a reply to HELLO"))
+    }
+
+    fn connect_as(server: &Server, with_hello: bool) -> RawClient {
+        if with_hello {
+            RawClient::connect_with_hello(server).0
+        } else {
+            RawClient::connect(server)
+        }
     }
 
     /// Ignores errors: the server may have closed the connection.
@@ -135,10 +141,11 @@ fn encode_get(key: &[u8]) -> Vec<u8> {
 }
 
 /// Starts a server and stores the value that [`assert_server_works`] checks.
-fn start_server(scratch: &tempfile::TempDir) -> Server {
+fn start_server() -> (tempfile::TempDir, Server) {
+    let scratch = tempfile::tempdir().unwrap();
     let server = Server::start(&scratch.path().join("data"));
     expect_success(&server.addr, &["put", "canary", "alive"]);
-    server
+    (scratch, server)
 }
 
 fn assert_server_works(server: &mut Server) {
@@ -152,21 +159,16 @@ fn assert_server_works(server: &mut Server) {
 
 #[test]
 fn connection_is_usable_after_rejected_requests() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut server = start_server(&scratch);
+    let (_scratch, mut server) = start_server();
     let (mut client, hello) = RawClient::connect_with_hello(&server);
-    client.expect_error(
-        &modify_frame(encode_get(b"k"), |f| f[8] = 99),
-        ErrorCode::UnsupportedVersion,
-    );
-    client.ping();
-    client.expect_error(&modify_frame(encode_get(b"k"), |f| f[9] = 200), ErrorCode::UnknownOp);
-    client.ping();
-    client.expect_error(
-        &modify_frame(encode_get(b"k"), |f| f[11] |= 0x40),
-        ErrorCode::InvalidArgument,
-    );
-    client.ping();
+    for (frame, code) in [
+        (modify_frame(encode_get(b"k"), |f| f[8] = 99), ErrorCode::UnsupportedVersion),
+        (modify_frame(encode_get(b"k"), |f| f[9] = 200), ErrorCode::UnknownOp),
+        (modify_frame(encode_get(b"k"), |f| f[11] |= 0x40), ErrorCode::InvalidArgument),
+    ] {
+        client.expect_error(&frame, code);
+        client.ping();
+    }
     client.expect_error(&encode_raw_frame(Op::Get, &100u32.to_le_bytes()), ErrorCode::BadFrame);
     client.expect_error(&encode_raw_frame(Op::Put, b"\x05"), ErrorCode::BadFrame);
     client.expect_error(&encode_raw_frame(Op::Stats, b"unexpected"), ErrorCode::BadFrame);
@@ -177,10 +179,8 @@ fn connection_is_usable_after_rejected_requests() {
     client.expect_error(&encode_get(&long_key), ErrorCode::KeyTooLarge);
     client.expect_error(&encode_put(&long_key, b""), ErrorCode::KeyTooLarge);
     client.ping();
-    client.expect_error(
-        &encode_put(b"k", &vec![1; max_value as usize + 1]),
-        ErrorCode::ValueTooLarge,
-    );
+    let long_value = vec![1; max_value as usize + 1];
+    client.expect_error(&encode_put(b"k", &long_value), ErrorCode::ValueTooLarge);
     client.ping();
     let forged_context = PutBody { key: b"canary", context: &[9; 40], value: b"gone?" };
     client.expect_error(&encode_frame(&Request::Put(forged_context), 9), ErrorCode::BadContext);
@@ -191,8 +191,7 @@ fn connection_is_usable_after_rejected_requests() {
 
 #[test]
 fn largest_key_and_value_are_stored() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut server = start_server(&scratch);
+    let (_scratch, mut server) = start_server();
     let (mut client, hello) = RawClient::connect_with_hello(&server);
     let Limits { max_key, max_value, .. } = hello.limits;
     let key = vec![b'k'; max_key as usize];
@@ -271,8 +270,7 @@ fn expect_close(mut client: RawClient, bytes: &[u8], code: ErrorCode) {
 
 #[test]
 fn connection_is_closed_after_invalid_frame() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut server = start_server(&scratch);
+    let (_scratch, mut server) = start_server();
     // Two lengths are shorter than a header, two exceed the frame limit.
     let lengths = [
         (0, ErrorCode::BadFrame),
@@ -282,11 +280,7 @@ fn connection_is_closed_after_invalid_frame() {
     ];
     for (length, code) in lengths {
         for with_hello in [false, true] {
-            let client = if with_hello {
-                RawClient::connect_with_hello(&server).0
-            } else {
-                RawClient::connect(&server)
-            };
+            let client = RawClient::connect_as(&server, with_hello);
             let mut bytes = encode_get(b"k");
             bytes[..4].copy_from_slice(&length.to_le_bytes());
             expect_close(client, &bytes, code);
@@ -311,8 +305,7 @@ fn connection_is_closed_after_invalid_frame() {
 
 #[test]
 fn truncated_frames_are_ignored() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut server = start_server(&scratch);
+    let (_scratch, mut server) = start_server();
     let whole = encode_put(b"canary", b"half");
     for cut in 0..whole.len() {
         let (mut client, _) = RawClient::connect_with_hello(&server);
@@ -331,15 +324,10 @@ fn truncated_frames_are_ignored() {
 
 #[test]
 fn random_input_does_not_stop_the_server() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut server = start_server(&scratch);
+    let (_scratch, mut server) = start_server();
     let mut random = Random(0xBAD);
     for round in 0..400 {
-        let mut client = if round % 2 == 0 {
-            RawClient::connect(&server)
-        } else {
-            RawClient::connect_with_hello(&server).0
-        };
+        let mut client = RawClient::connect_as(&server, round % 2 != 0);
         for _ in 0..1 + random.draw_below(8) {
             let length = random.draw_below(600) as usize;
             let noise = random.draw_bytes(length);
@@ -382,10 +370,9 @@ fn raise_open_file_limit() -> u64 {
 
 #[test]
 fn server_works_with_ten_thousand_half_open_connections() {
-    let scratch = tempfile::tempdir().unwrap();
     // The server inherits the raised limit.
     let max_files = raise_open_file_limit();
-    let mut server = start_server(&scratch);
+    let (_scratch, mut server) = start_server();
     let count = 10_000.min(max_files.saturating_sub(500));
     eprintln!("{count} connections; {max_files} open files allowed on each side");
     let hello = encode_frame(&Request::Hello(Hello::new(CoreId::ANY, "half open")), 1);

@@ -1,19 +1,17 @@
 //! Administrative commands: checkpoints, scrub and quarantine.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use crate::support;
-use crate::support::{Server, build_command, expect_success, run_coronet};
+use crate::files::{find_files, flip_bit};
+use crate::support::{Server, expect_success, run_coronet};
+use crate::{expect_failure, run_json, start_node_with, support, try_line};
 
 /// With memtables of 1 MiB, the 19 MiB of a test create SSTables.
 const SETTINGS: [(&str, &str); 1] = [("CORONET_MEMORY_MEMTABLE", "1 MiB")];
 
 fn read_counter(addr: &str, name: &str) -> u64 {
-    let stats: serde_json::Value =
-        serde_json::from_slice(&expect_success(addr, &["stats", "--json"])).unwrap();
-    stats[name].as_u64().unwrap_or_else(|| panic!("no counter {name}"))
+    run_json(addr, "stats")[name].as_u64().unwrap_or_else(|| panic!("no counter {name}"))
 }
 
 fn load_files(addr: &str, scratch: &Path, count: usize, bytes: usize) {
@@ -51,25 +49,10 @@ fn wait_until_idle(addr: &str) {
     panic!("flushes and compactions did not finish within 100 s");
 }
 
-/// Returns the files below `dir` whose names end with `suffix`.
-fn find_files(dir: &Path, suffix: &str) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(find_files(&path, suffix));
-        } else if path.to_string_lossy().ends_with(suffix) {
-            found.push(path);
-        }
-    }
-    found
-}
-
 #[test]
 fn checkpoint_is_consistent_and_can_be_restored() {
-    let scratch = tempfile::tempdir().unwrap();
+    let (scratch, server) = start_node_with(&SETTINGS);
     let dir = scratch.path().join("data");
-    let server = Server::start_with(&dir, &SETTINGS);
     let addr = &server.addr;
     // 19 MiB fill about 19 memtables.
     load_files(addr, scratch.path(), 300, 64 << 10);
@@ -77,22 +60,15 @@ fn checkpoint_is_consistent_and_can_be_restored() {
     expect_success(addr, &["put", "--keyspace", "carts", "mine", "full"]);
     expect_success(addr, &["checkpoint", "before"]);
     expect_success(addr, &["put", "later", "not in it"]);
-    let repeated = run_coronet(addr, &["checkpoint", "before"]);
-    let stderr = String::from_utf8_lossy(&repeated.stderr).into_owned();
-    assert_eq!(repeated.status.code(), Some(2), "{stderr}");
-    assert!(
-        stderr.contains("it is complete"),
-        "the reply to the first request may have been lost: {stderr}"
-    );
-    assert_eq!(run_coronet(addr, &["checkpoint", "../x"]).status.code(), Some(2));
+    // The reply to the first request may have been lost.
+    expect_failure(addr, "checkpoint before", 2, "it is complete");
+    expect_failure(addr, "checkpoint ../x", 2, "");
 
     let copy = dir.join("checkpoints/before");
     let tables = find_files(&copy, ".sst");
     assert!(!tables.is_empty(), "no SSTables in the checkpoint");
     for table in &tables {
-        let verified =
-            build_command(addr, &["sst", "verify", table.to_str().unwrap()]).output().unwrap();
-        assert!(verified.status.success(), "{}: {verified:?}", table.display());
+        expect_success(addr, &["sst", "verify", table.to_str().unwrap()]);
     }
     assert!(server.stop().success());
 
@@ -115,9 +91,8 @@ fn checkpoint_is_consistent_and_can_be_restored() {
 
 #[test]
 fn server_refuses_incomplete_checkpoint() {
-    let scratch = tempfile::tempdir().unwrap();
+    let (scratch, server) = start_node_with(&SETTINGS);
     let dir = scratch.path().join("data");
-    let server = Server::start_with(&dir, &SETTINGS);
     expect_success(&server.addr, &["put", "a", "1"]);
     expect_success(&server.addr, &["checkpoint", "half"]);
     let copy = dir.join("checkpoints/half");
@@ -139,9 +114,8 @@ fn server_refuses_incomplete_checkpoint() {
 
 #[test]
 fn scrub_finds_damage_and_loss_can_be_accepted() {
-    let scratch = tempfile::tempdir().unwrap();
+    let (scratch, server) = start_node_with(&SETTINGS);
     let dir = scratch.path().join("data");
-    let server = Server::start_with(&dir, &SETTINGS);
     let addr = &server.addr;
     load_files(addr, scratch.path(), 300, 64 << 10);
     assert_eq!(run_coronet(addr, &["scrub"]).status.code(), Some(2), "scrub needs an option");
@@ -158,22 +132,12 @@ fn scrub_finds_damage_and_loss_can_be_accepted() {
     wait_until_idle(addr);
     // Flip a bit in the middle of the newest blob file.
     let blobs = find_files(&dir, ".blob").into_iter().max().unwrap();
-    let file = fs::OpenOptions::new().read(true).write(true).open(&blobs).unwrap();
-    let at = file.metadata().unwrap().len() / 2;
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, at).unwrap();
-    file.write_all_at(&[byte[0] ^ 0x40], at).unwrap();
-    file.sync_all().unwrap();
-    let found = run_coronet(addr, &["scrub", "--now", "--wait"]);
-    assert_eq!(found.status.code(), Some(8), "{found:?}");
+    flip_bit(&blobs, blobs.metadata().unwrap().len() / 2, 6);
+    expect_failure(addr, "scrub --now --wait", 8, "");
     assert!(read_counter(addr, "engine.quarantined_ranges") > 0);
     assert!(!has_all_files(addr, scratch.path()), "a quarantined key was read without an error");
 
-    assert_eq!(
-        run_coronet(addr, &["accept-loss"]).status.code(),
-        Some(2),
-        "accept-loss needs --yes"
-    );
+    assert_eq!(try_line(addr, "accept-loss").status.code(), Some(2), "accept-loss needs --yes");
     expect_success(addr, &["accept-loss", "--yes"]);
     assert_eq!(read_counter(addr, "engine.quarantined_ranges"), 0);
     // Writing the keys again restores them.

@@ -6,17 +6,15 @@ use coronet_net::client::blocking::Client;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, wait_until};
-use crate::support::{Server, build_command, run_coronet};
-use crate::{expect_failure, run_line, split_words, start_node};
+use crate::support::{Server, build_command};
+use crate::{
+    assert_contains_all, expect_failure, run_json, run_line, split_words, start_node, try_line,
+};
 
 const SMALL_TREE: &str = "keyspace set default --memtable 64KiB --compaction leveled(level0=2,level1=256KiB,table=128KiB)";
 const WRITES: &str = "bench --quiet --read-percent 0 --connections 3 --durability buffered";
 /// Of `bench`.
 const KEY_BYTES: u64 = 24;
-
-fn run_json(addr: &str, line: &str) -> Value {
-    serde_json::from_str(&run_line(addr, &format!("{line} --json"))).unwrap()
-}
 
 fn read_counter(addr: &str, name: &str) -> u64 {
     Client::connect(addr).unwrap().stats().unwrap().get(name).unwrap()
@@ -48,17 +46,8 @@ fn steady_run_ends_with_a_settled_figure_and_its_parts() {
     let version = format!("1 x {}", env!("CARGO_PKG_VERSION"));
     let date = run["environment"]["date"].as_str().unwrap();
     let policy = "compaction = leveled(";
-    for part in [
-        "<dt>write amplification</dt>",
-        "<th>WAL</th>",
-        "queueing",
-        "Linux",
-        policy,
-        &version,
-        date,
-    ] {
-        assert!(page.contains(part), "the page lacks {part}");
-    }
+    assert_contains_all(&page, &["<dt>write amplification</dt>", "<th>WAL</th>", "queueing"]);
+    assert_contains_all(&page, &["Linux", policy, &version, date]);
 
     let limited = run_json(&server.addr, &format!("{steady} --requests 10"));
     assert!(limited["amplification"]["write"].is_null(), "{limited}");
@@ -71,7 +60,7 @@ fn run_without_a_flush_says_so_in_place_of_a_figure() {
     let text = run_line(&server.addr, &format!("{WRITES} --keys 10 --requests 100"));
     assert!(text.contains("write amplification unknown: no memtable was flushed"), "{text}");
     let steady = format!("{WRITES} --keys 10 --value-size 8 --rate 50 --steady --settle-limit 1s");
-    let output = run_coronet(&server.addr, &split_words(&steady));
+    let output = try_line(&server.addr, &steady);
     assert_eq!(output.status.code(), Some(8));
     assert!(String::from_utf8_lossy(&output.stdout).contains("not reached the steady state"));
 }

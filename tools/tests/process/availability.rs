@@ -1,14 +1,11 @@
 //! What is served while replicas are down or behind.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-
 use coronet_net::client::{RequestOptions, Sibling};
 use coronet_net::{ErrorCode, Quorum};
 
 use crate::cluster::{Cluster, wait_until};
 use crate::support::{find_free_addresses, run_coronet};
-use crate::{expect_failure, run_line};
+use crate::{exchange_text, expect_failure, run_line};
 
 fn wait_for_alive(cluster: &Cluster, at: usize, count: usize) {
     let client = cluster.connect_client(at);
@@ -80,8 +77,7 @@ fn del_removes_what_it_has_counted_through_a_node_that_missed_the_writes() {
     let start_with_resp = |cluster: &mut Cluster, node| {
         let address: &str = find_free_addresses::<1>().concat().leak();
         cluster.settings = [&settings[..], &[("CORONET_LISTEN_RESP", address)]].concat();
-        cluster.restart_node(node);
-        cluster.wait_until_connected(node);
+        cluster.restart_and_connect(node);
         address
     };
     cluster.stop_node(0);
@@ -99,9 +95,6 @@ fn del_removes_what_it_has_counted_through_a_node_that_missed_the_writes() {
 }
 
 fn send_commands(address: &str, commands: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.write_all(format!("{commands}QUIT\r\n").as_bytes()).unwrap();
-    let mut replies = String::new();
-    stream.read_to_string(&mut replies).unwrap();
+    let replies = exchange_text(address, &format!("{commands}QUIT\r\n"));
     replies.strip_suffix("+OK\r\n").unwrap().to_owned()
 }

@@ -3,9 +3,8 @@
 use std::io::Write;
 use std::process::Stdio;
 
-use crate::support::{
-    Random, Server, build_command, expect_success, find_free_addresses, run_coronet,
-};
+use crate::support::{Random, build_command, expect_success, find_free_addresses, run_coronet};
+use crate::{run_json, start_node, try_line};
 
 fn parse_json(bytes: &[u8]) -> serde_json::Value {
     serde_json::from_slice(bytes).expect("JSON")
@@ -19,8 +18,7 @@ fn put_value_from_stdin(addr: &str, key: &str, value: &[u8]) {
 
 #[test]
 fn get_reflects_puts_and_deletes_and_foreign_context_is_refused() {
-    let scratch = tempfile::tempdir().unwrap();
-    let server = Server::start(&scratch.path().join("data"));
+    let (_scratch, server) = start_node();
     let addr = &server.addr;
 
     expect_success(addr, &["put", "greeting", "hello world"]);
@@ -42,8 +40,7 @@ fn get_reflects_puts_and_deletes_and_foreign_context_is_refused() {
     let context = reply["context"].as_str().unwrap();
     expect_success(addr, &["put", "greeting", "second", "--context", context]);
     assert_eq!(expect_success(addr, &["get", "greeting"]), b"second");
-    let forged =
-        run_coronet(addr, &["put", "greeting", "third", "--context", "AAAAAAAAAAAAAAAAAAAA"]);
+    let forged = try_line(addr, "put greeting third --context AAAAAAAAAAAAAAAAAAAA");
     assert!(!forged.status.success());
     let foreign = run_coronet(addr, &["put", "other", "x", "--context", context]);
     assert!(!foreign.status.success(), "a context is bound to its key");
@@ -64,8 +61,7 @@ fn get_reflects_puts_and_deletes_and_foreign_context_is_refused() {
 
 #[test]
 fn listing_is_complete_and_resumes_at_cursor() {
-    let scratch = tempfile::tempdir().unwrap();
-    let server = Server::start(&scratch.path().join("data"));
+    let (scratch, server) = start_node();
     let addr = &server.addr;
     let tree = scratch.path().join("tree");
     std::fs::create_dir(&tree).unwrap();
@@ -75,11 +71,8 @@ fn listing_is_complete_and_resumes_at_cursor() {
     }
     expect_success(addr, &["put", "lisp", "not listed"]);
     expect_success(addr, &["load", "--quiet", "--prefix", "list/", tree.to_str().unwrap()]);
-    let verified = expect_success(
-        addr,
-        &["verify", "--quiet", "--json", "--prefix", "list/", tree.to_str().unwrap()],
-    );
-    assert_eq!(parse_json(&verified)["files"], 500);
+    let verify = ["verify", "--quiet", "--json", "--prefix", "list/", tree.to_str().unwrap()];
+    assert_eq!(parse_json(&expect_success(addr, &verify))["files"], 500);
 
     let listed = String::from_utf8(expect_success(addr, &["ls", "list/"])).unwrap();
     let mut listed: Vec<&str> = listed.lines().collect();
@@ -116,10 +109,7 @@ fn listing_is_complete_and_resumes_at_cursor() {
     // `verify` reports missing and different values.
     expect_success(addr, &["put", "list/0007", "value 8"]);
     expect_success(addr, &["delete", "list/0008"]);
-    let found = run_coronet(
-        addr,
-        &["verify", "--quiet", "--json", "--prefix", "list/", tree.to_str().unwrap()],
-    );
+    let found = run_coronet(addr, &verify);
     assert_eq!(found.status.code(), Some(8));
     let found = parse_json(&found.stdout);
     assert_eq!(found["missing"], 1);
@@ -129,8 +119,7 @@ fn listing_is_complete_and_resumes_at_cursor() {
 
 #[test]
 fn stats_route_and_bench_print_valid_json() {
-    let scratch = tempfile::tempdir().unwrap();
-    let server = Server::start(&scratch.path().join("data"));
+    let (_scratch, server) = start_node();
     let addr = &server.addr;
     assert!(parse_json(&expect_success(addr, &["stats", "--json"])).is_object());
     assert!(!expect_success(addr, &["stats"]).is_empty());
@@ -139,29 +128,9 @@ fn stats_route_and_bench_print_valid_json() {
     assert!(route["core"].is_u64(), "{route}");
     let repeated = parse_json(&expect_success(addr, &["route", "--json", "some key"]));
     assert_eq!(route["partition"], repeated["partition"]);
-    let bench = expect_success(
-        addr,
-        &[
-            "bench",
-            "--quiet",
-            "--json",
-            "--load",
-            "--check",
-            "--keys",
-            "500",
-            "--requests",
-            "3000",
-            "--connections",
-            "3",
-            "--depth",
-            "4",
-            "--value-size",
-            "100",
-            "--distribution",
-            "zipfian",
-        ],
-    );
-    let bench = parse_json(&bench);
+    let load = "--load --check --keys 500 --requests 3000 --connections 3 --depth 4";
+    let bench =
+        run_json(addr, &format!("bench --quiet {load} --value-size 100 --distribution zipfian"));
     assert_eq!(bench["requests"], 3000);
     assert_eq!(bench["errors"].as_object().unwrap().len(), 0, "{bench}");
     assert_eq!(bench["get"]["missing"], 0, "{bench}");
@@ -170,8 +139,7 @@ fn stats_route_and_bench_print_valid_json() {
 
 #[test]
 fn conditional_writes_of_bench_succeed_only_on_stored_keys() {
-    let scratch = tempfile::tempdir().unwrap();
-    let server = Server::start(&scratch.path().join("data"));
+    let (_scratch, server) = start_node();
     let run_bench = |options: &str| {
         let load = "bench --quiet --json --if-present --keys 50 --requests 200 --connections 2";
         run_coronet(&server.addr, &Vec::from_iter(load.split(' ').chain(options.split(' '))))
@@ -202,8 +170,7 @@ fn unreachable_server_exits_with_5_and_bad_usage_with_2() {
 
 #[test]
 fn doctor_recognizes_a_running_node() {
-    let scratch = tempfile::tempdir().unwrap();
-    let server = Server::start(&scratch.path().join("data"));
+    let (_scratch, server) = start_node();
     let run_doctor = |address: &str| {
         let found = run_coronet("127.0.0.1:1", &["doctor", "--listen", address]);
         (found.status.code(), String::from_utf8(found.stdout).unwrap())

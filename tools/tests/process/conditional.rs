@@ -4,8 +4,6 @@
 #[allow(dead_code)] // the test never calls the example's `main`
 mod lease;
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use coronet_net::client::blocking::Client;
@@ -13,17 +11,15 @@ use coronet_net::client::{Condition, GetResponse, RequestOptions};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, wait_until};
-use crate::support::{Server, build_command, find_free_addresses, run_coronet};
-use crate::{expect_failure, run_line, split_words};
+use crate::support::build_command;
+use crate::{exchange_text, expect_failure, run_line, split_words, start_listening_node, try_line};
 
 const CONTENDERS: usize = 16;
 const INCREMENTS: usize = 3;
 
 #[test]
 fn conditions_hold_on_one_node() {
-    let scratch = tempfile::tempdir().unwrap();
-    let [http] = find_free_addresses();
-    let node = Server::start_with(&scratch.path().join("data"), &[("CORONET_LISTEN_HTTP", &http)]);
+    let (_scratch, node, http) = start_listening_node("CORONET_LISTEN_HTTP");
     check_all_clients(std::slice::from_ref(&node.addr), &http);
 }
 
@@ -138,7 +134,7 @@ fn check_command_line(addr: &str) {
         serde_json::from_str::<Value>(&json).unwrap()["context"].as_str().unwrap().to_owned()
     };
     let fail = |line: &str| {
-        let output = run_coronet(addr, &split_words(line));
+        let output = try_line(addr, line);
         assert_eq!(output.status.code(), Some(9), "{line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
@@ -165,12 +161,9 @@ struct Response {
 
 #[track_caller]
 fn expect_status(http: &str, status: u16, request: &str, header: &str, body: &Value) -> Response {
-    let mut stream = TcpStream::connect(http).unwrap();
     let body = body.to_string();
     let head = format!("{request} HTTP/1.0\r\nContent-Length: {}\r\n{header}", body.len());
-    stream.write_all(format!("{}\r\n\r\n{body}", head.trim_end()).as_bytes()).unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).unwrap();
+    let text = exchange_text(http, &format!("{}\r\n\r\n{body}", head.trim_end()));
     assert!(text.starts_with(&format!("HTTP/1.1 {status} ")), "{head}\n{text}");
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
     let tag = head.lines().find_map(|line| line.strip_prefix("ETag: ")).unwrap_or_default();

@@ -65,8 +65,7 @@ fn flushed_sets_are_patched_and_survive_a_kill() {
     add_to_each_set(200..201);
     let after = add_to_each_set(201..202);
     assert!(2 * (after[1] - before[1]) < after[0] - before[0], "{before:?} {after:?}");
-    (0..3).for_each(|node| cluster.kill_node(node));
-    (0..3).for_each(|node| cluster.restart_node(node));
+    cluster.crash_and_restart();
     cluster.wait_until_connected(0);
     let client = cluster.connect_client(0);
     for key in 0..24 {

@@ -4,21 +4,25 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::time::{Duration, Instant};
 
 use coronet_lsm::{Engine, Options, SyncMode, WriteBatch};
 use serde_json::Value;
+use tempfile::TempDir;
 
-use crate::support::{Server, expect_success, find_free_addresses, run_coronet};
+use crate::cluster::wait_until;
+use crate::files::copy_tree;
+use crate::start_node_with;
+use crate::support::{Server, build_command, expect_success, find_free_addresses, run_coronet};
 
 const METADATA_FILES: [&str; 3] = ["node", "clean_shutdown", "cluster"];
 const UNUSED_ADDR: &str = "127.0.0.1:1";
-/// Longest wait for the bootstrap; 60 s allow for a busy host.
-const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn run_datadir(verb: &str, paths: &[&Path]) -> Output {
-    let paths = paths.iter().map(|path| path.to_str().unwrap());
-    run_coronet(UNUSED_ADDR, &["datadir", verb].into_iter().chain(paths).collect::<Vec<_>>())
+/// Checks the exit code. Returns standard output and standard error.
+#[track_caller]
+fn run_datadir(verb: &str, paths: &[&Path], code: i32) -> (String, String) {
+    let output = build_command(UNUSED_ADDR, &["datadir", verb]).args(paths).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{verb} {paths:?}: {output:?}");
+    decode_output(&output)
 }
 
 fn run_datadir_json(verb: &str, path: &Path) -> Vec<Value> {
@@ -41,7 +45,9 @@ fn fill_node(server: &Server) {
 
 /// Creates a data directory with all kinds of files: the node is first standalone, then a cluster
 /// of one, and makes a checkpoint.
-fn create_data_dir(dir: &Path) {
+fn create_data_dir() -> (TempDir, PathBuf) {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = &scratch.path().join("data");
     let small = ("CORONET_MEMORY_MEMTABLE", "1 MiB");
     let server = Server::start_with(dir, &[small]);
     expect_success(&server.addr, &["keyspace", "create", "docs", "--ttl", "300d"]);
@@ -57,28 +63,20 @@ fn create_data_dir(dir: &Path) {
     ];
     let server = Server::start_with(dir, &member);
     // Wait until the node has bootstrapped its cluster and stored its view.
-    let started = Instant::now();
-    while !(can_write(&server) && dir.join("cluster").exists()) {
-        assert!(
-            started.elapsed() < BOOTSTRAP_TIMEOUT,
-            "the cluster is not bootstrapped: {}",
-            server.read_log()
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until("the cluster is bootstrapped", || {
+        can_write(&server) && dir.join("cluster").exists()
+    });
     expect_success(&server.addr, &["checkpoint", "copy"]);
 
     // Files that a running node changes would appear damaged.
-    let running = run_datadir("verify", &[dir]);
-    let (out, err) = decode_output(&running);
-    assert_eq!(running.status.code(), Some(1), "{err}");
+    let (out, err) = run_datadir("verify", &[dir], 1);
     assert_eq!(out, "", "{err}");
     assert!(err.contains("in use by a node"), "{err}");
     assert!(err.contains("coronet checkpoint"), "{err}");
-    let copy = run_datadir("verify", &[&dir.join("checkpoints/copy")]);
-    assert_eq!(copy.status.code(), Some(0), "{copy:?}");
+    run_datadir("verify", &[&dir.join("checkpoints/copy")], 0);
     assert!(server.stop().success());
     record_clean_shutdown(dir);
+    (scratch, dir.clone())
 }
 
 /// Adds the file that only a node at cluster version 1 leaves.
@@ -112,13 +110,9 @@ fn find_live_tables(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn dump_and_verify_accept_an_intact_data_directory() {
-    let scratch = tempfile::tempdir().unwrap();
-    let dir = scratch.path().join("data");
-    create_data_dir(&dir);
+    let (scratch, dir) = create_data_dir();
     let small = METADATA_FILES.map(|name| dir.join(name));
-    let output = run_datadir("dump", &small.each_ref().map(PathBuf::as_path));
-    let (text, err) = decode_output(&output);
-    assert_eq!(output.status.code(), Some(0));
+    let (text, err) = run_datadir("dump", &small.each_ref().map(PathBuf::as_path), 0);
     assert_eq!(err, "");
     for words in [
         "node: identity of a data directory, format 3",
@@ -147,9 +141,7 @@ fn dump_and_verify_accept_an_intact_data_directory() {
     assert_eq!(identity[0]["partitions"], partitions);
     assert!(view.iter().any(|item| item["keyspace"] == "docs"), "{view:?}");
 
-    let output = run_datadir("verify", &[&dir]);
-    let (text, err) = decode_output(&output);
-    assert_eq!(output.status.code(), Some(0), "{text}");
+    let (text, err) = run_datadir("verify", &[&dir], 0);
     assert_eq!(err, "", "{text}");
     let tables = find_live_tables(&dir).len();
     assert!(tables > 1, "node and checkpoint have {tables} SSTables, expected at least 2");
@@ -164,9 +156,8 @@ fn dump_and_verify_accept_an_intact_data_directory() {
     assert_eq!(lines.last().unwrap()["ok"], true);
     // `verify` accepts the directory of a single engine together with the data directory.
     let engine = dir.join("gen-000001/core-000");
-    let output = run_datadir("verify", &[&engine, &dir]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
-    assert_eq!(run_datadir("verify", &[&scratch.path().join("nowhere")]).status.code(), Some(8));
+    run_datadir("verify", &[&engine, &dir], 0);
+    run_datadir("verify", &[&scratch.path().join("nowhere")], 8);
 }
 
 /// A description, a modification of a file, and the text that its finding must contain.
@@ -174,9 +165,7 @@ type Change = (&'static str, fn(&mut Vec<u8>), &'static str);
 
 #[test]
 fn every_kind_of_damage_is_reported_with_file_and_offset() {
-    let scratch = tempfile::tempdir().unwrap();
-    let dir = scratch.path().join("data");
-    create_data_dir(&dir);
+    let (_scratch, dir) = create_data_dir();
     let changes: [Change; 6] = [
         ("cut", |bytes| bytes.truncate(bytes.len() - 1), "is truncated"),
         ("flip", |bytes| bytes[20] ^= 1, "fails its checksum"),
@@ -197,9 +186,7 @@ fn every_kind_of_damage_is_reported_with_file_and_offset() {
             fs::write(&path, bytes).unwrap();
             let location = format!("coronet: {} at offset ", path.display());
             for (verb, given) in [("dump", &path), ("verify", &dir)] {
-                let output = run_datadir(verb, &[given]);
-                let (_, err) = decode_output(&output);
-                assert_eq!(output.status.code(), Some(8), "{verb} {name} {what}: {err}");
+                let (_, err) = run_datadir(verb, &[given], 8);
                 let is_reported = err.starts_with(&location) && err.contains(words);
                 assert!(is_reported, "{verb} {name} {what}: {err}");
                 assert_eq!(err.lines().count(), 1, "{verb} {name} {what}: {err}");
@@ -211,7 +198,7 @@ fn every_kind_of_damage_is_reported_with_file_and_offset() {
         }
         fs::write(&path, intact).unwrap();
     }
-    assert_eq!(run_datadir("verify", &[&dir]).status.code(), Some(0));
+    run_datadir("verify", &[&dir], 0);
 
     let manifest = find_manifest(&dir.join("gen-000001/core-000"));
     let table = find_live_tables(&dir.join("gen-000001/core-000")).remove(0);
@@ -220,9 +207,7 @@ fn every_kind_of_damage_is_reported_with_file_and_offset() {
         let mut bytes = intact.clone();
         bytes[at] ^= 1;
         fs::write(&path, bytes).unwrap();
-        let output = run_datadir("verify", &[&dir]);
-        let (out, err) = decode_output(&output);
-        assert_eq!(output.status.code(), Some(8), "{err}");
+        let (out, err) = run_datadir("verify", &[&dir], 8);
         assert!(err.contains(&format!("{} at offset ", path.display())), "{err}");
         assert!(out.lines().last().unwrap().contains("NOT ok"), "{out}");
         fs::write(&path, intact).unwrap();
@@ -231,15 +216,11 @@ fn every_kind_of_damage_is_reported_with_file_and_offset() {
 
 #[test]
 fn missing_unknown_and_unused_files_are_reported() {
-    let scratch = tempfile::tempdir().unwrap();
-    let dir = scratch.path().join("data");
-    create_data_dir(&dir);
+    let (scratch, dir) = create_data_dir();
     let core = dir.join("gen-000001/core-000");
     let table = find_live_tables(&core).remove(0);
     let expect_finding = |path: &Path, words: &str| {
-        let output = run_datadir("verify", &[&dir]);
-        let (_, err) = decode_output(&output);
-        assert_eq!(output.status.code(), Some(8), "{err}");
+        let (_, err) = run_datadir("verify", &[&dir], 8);
         let line = format!("coronet: {}: {words}", path.display());
         assert!(err.lines().any(|found| found.starts_with(&line)), "{line} is not in: {err}");
     };
@@ -268,9 +249,8 @@ fn missing_unknown_and_unused_files_are_reported() {
     if let [first, second, ..] = &tables[..] {
         let intact = fs::read(first).unwrap();
         fs::copy(second, first).unwrap();
-        let output = run_datadir("verify", &[&dir]);
-        assert_eq!(output.status.code(), Some(8), "{output:?}");
-        assert!(decode_output(&output).1.contains("the manifest lists"), "{output:?}");
+        let (_, err) = run_datadir("verify", &[&dir], 8);
+        assert!(err.contains("the manifest lists"), "{err}");
         fs::write(first, intact).unwrap();
     }
 
@@ -284,9 +264,7 @@ fn missing_unknown_and_unused_files_are_reported() {
     fs::write(core.join("000001.sst.damaged"), "kept").unwrap();
     fs::write(dir.join("node.new"), "").unwrap();
     fs::create_dir_all(dir.join("gen-000007/core-000")).unwrap();
-    let output = run_datadir("verify", &[&dir]);
-    let (text, err) = decode_output(&output);
-    assert_eq!(output.status.code(), Some(0), "{text}");
+    let (text, err) = run_datadir("verify", &[&dir], 0);
     assert_eq!(err, "", "{text}");
     assert_eq!(count_unused(), before + 5, "{text}");
     let server = Server::start_with(&dir, &[]);
@@ -295,20 +273,17 @@ fn missing_unknown_and_unused_files_are_reported() {
 
 #[test]
 fn killed_node_leaves_an_intact_data_directory() {
-    let scratch = tempfile::tempdir().unwrap();
+    let (scratch, server) = start_node_with(&[("CORONET_MEMORY_MEMTABLE", "1 MiB")]);
     let dir = scratch.path().join("data");
-    let server = Server::start_with(&dir, &[("CORONET_MEMORY_MEMTABLE", "1 MiB")]);
     fill_node(&server);
     server.kill9();
-    let output = run_datadir("verify", &[&dir]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    run_datadir("verify", &[&dir], 0);
 }
 
 #[test]
 fn tables_are_not_called_unused_if_the_manifest_is_damaged() {
-    let scratch = tempfile::tempdir().unwrap();
+    let (scratch, server) = start_node_with(&[("CORONET_MEMORY_MEMTABLE", "1 MiB")]);
     let dir = scratch.path().join("data");
-    let server = Server::start_with(&dir, &[("CORONET_MEMORY_MEMTABLE", "1 MiB")]);
     fill_node(&server);
     assert!(server.stop().success());
     let manifest = find_manifest(&dir.join("gen-000001/core-000"));
@@ -316,26 +291,13 @@ fn tables_are_not_called_unused_if_the_manifest_is_damaged() {
     // The second record; the first has no tables.
     bytes[2 * 4096 + 33] ^= 1;
     fs::write(&manifest, bytes).unwrap();
-    let output = run_datadir("verify", &[&dir]);
-    let (out, err) = decode_output(&output);
-    assert_eq!(output.status.code(), Some(8), "{err}");
+    let (out, err) = run_datadir("verify", &[&dir], 8);
     assert!(err.contains("manifest record is damaged"), "{err}");
     assert!(out.contains("ok, SSTable of ") && !out.contains("not in the manifest"), "{out}");
 }
 
 fn find_old_sample(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/tests/releases/57a38a05").join(name)
-}
-
-fn copy_tree(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for path in fs::read_dir(from).unwrap().map(|entry| entry.unwrap().path()) {
-        let copy = to.join(path.file_name().unwrap());
-        match path.is_dir() {
-            true => copy_tree(&path, &copy),
-            false => fs::write(copy, fs::read(path).unwrap()).unwrap(),
-        }
-    }
 }
 
 #[test]
@@ -347,9 +309,7 @@ fn files_of_an_older_release_are_not_judged() {
         ("dump", "node/keyspaces", "has the keyspaces of"),
         ("dump", "cluster/member-1/cluster", "version 1, this release reads version 5"),
     ] {
-        let output = run_datadir(verb, &[&find_old_sample(name)]);
-        let (out, err) = decode_output(&output);
-        assert_eq!(output.status.code(), Some(8), "{err}");
+        let (out, err) = run_datadir(verb, &[&find_old_sample(name)], 8);
         assert!(err.contains(words) && err.contains("an older release"), "{err}");
         assert_eq!(err.lines().count(), 1, "{err}");
         let totals = "NOT checked in full: 0 files, 0 B: 0 intact, 0 unused, 0 damaged";
@@ -411,8 +371,7 @@ fn node_converts_an_old_directory_and_its_checkpoints_accept_old_contexts() {
         check_converted_node(&server, report);
         assert!(server.stop().success());
     }
-    let output = run_datadir("verify", &[&dir]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    run_datadir("verify", &[&dir], 0);
     assert_eq!(run_datadir_json("dump", &dir.join("converted"))[0]["from_release"], "57a38a05");
 }
 
@@ -466,7 +425,7 @@ fn blob_file_that_only_the_wal_needs_is_verified() {
         run_coronet(UNUSED_ADDR, &Vec::from_iter(["wal", "dump"].into_iter().chain(segments)));
     assert!(decode_output(&dump).0.contains(blob.file_name().unwrap().to_str().unwrap()));
     fs::remove_file(blob).unwrap();
-    let output = run_datadir("verify", &[dir.path()]);
+    let output = run_coronet(UNUSED_ADDR, &["datadir", "verify", dir.path().to_str().unwrap()]);
     let (out, err) = decode_output(&output);
     assert!(!output.status.success() && (out + &err).contains("needed by the WAL"), "{output:?}");
 }

@@ -13,14 +13,16 @@ use coronet_net::client::FeedStart;
 use coronet_net::client::blocking::Client;
 
 use crate::cluster::{Cluster, wait_until};
-use crate::support::{Random, Server, find_free_addresses, run_coronet};
-use crate::{expect_failure, run_line, split_words, start_node};
+use crate::support::{Random, Server};
+use crate::{
+    expect_failure, run_line, start_listening_node, start_node, try_line, wait_for_success,
+};
 
 /// Repeats a watch until it has printed `count` distinct lines: a busy node may miss a page.
 fn collect_changes(addr: &str, line: &str, count: usize) -> Vec<String> {
     let mut lines = Vec::new();
     wait_until(line, || {
-        let output = run_coronet(addr, &split_words(line));
+        let output = try_line(addr, line);
         lines.extend(String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned));
         output.status.success() && BTreeSet::from_iter(&lines).len() >= count
     });
@@ -44,7 +46,7 @@ fn cache_follows_the_feed_and_a_position_survives_a_node() {
     collect_changes(addr, &watch, 0);
     let put = |key| {
         let line = format!("put k{key} v --keyspace prices");
-        wait_until(&line, || run_coronet(addr, &split_words(&line)).status.success());
+        wait_for_success(&line, addr, &line);
     };
     (0..5).for_each(put);
     cluster.kill_node(2);
@@ -112,7 +114,7 @@ fn values_that_exceed_a_page_arrive_in_order() {
 }
 
 fn is_too_old(addr: &str, watch: &str) -> bool {
-    let output = run_coronet(addr, &split_words(watch));
+    let output = try_line(addr, watch);
     String::from_utf8_lossy(&output.stderr).contains("position too old")
 }
 
@@ -128,9 +130,7 @@ fn open_stream(addr: &str, headers: &str) -> impl Iterator<Item = String> + use<
 
 #[test]
 fn event_stream_resumes_until_its_changes_exceed_the_size_of_the_feed() {
-    let scratch = tempfile::tempdir().unwrap();
-    let [http] = find_free_addresses();
-    let node = Server::start_with(&scratch.path().join("data"), &[("CORONET_LISTEN_HTTP", &http)]);
+    let (_scratch, node, http) = start_listening_node("CORONET_LISTEN_HTTP");
     run_line(&node.addr, "keyspace create shop --feed 1MiB");
     let client = Client::connect(node.addr.as_str()).unwrap().keyspace("shop");
     let mut id = None;

@@ -7,7 +7,9 @@ use tempfile::TempDir;
 
 use crate::cluster::wait_until;
 use crate::support::{Server, find_free_addresses, run_coronet};
-use crate::{expect_failure, run_line, split_words};
+use crate::{
+    expect_failure, read_stdout, run_line, split_words, try_line, wait_for_stdout, wait_for_success,
+};
 
 const KEYS: usize = 60;
 
@@ -134,37 +136,30 @@ fn cluster_clients_see_each_key_once_and_follow_a_node_that_joins_and_leaves() {
 fn listed_node_on_an_empty_disk_replaces_its_former_self_only_at_a_commit() {
     let (fleet, mut nodes) = Fleet::start();
     let first = &fleet.clients[0];
-    let wait_for_plan = |text: &str| {
-        wait_until(text, || {
-            String::from_utf8_lossy(&run_coronet(first, &["cluster", "plan"]).stdout).contains(text)
-        });
-    };
+    let wait_for_plan = |text: &str| wait_for_stdout(text, first, "cluster plan", text);
     nodes.pop().unwrap().kill9();
     let unmounted = fleet.start_node(2, "unmounted");
     assert!(unmounted.read_log().contains("if its volume is not mounted"));
     wait_for_plan("replaces its former self");
     expect_failure(first, "cluster commit", 2, "--yes");
-    let status = run_coronet(first, &["status"]).stdout;
-    assert!(String::from_utf8_lossy(&status).contains("another node runs at the address"));
+    assert!(read_stdout(first, "status").contains("another node runs at the address"));
 
     unmounted.kill9();
     let mounted = fleet.start_node(2, "disk");
-    wait_until("the original serves", || {
-        run_coronet(first, &split_words("get 1 --r 3 --strict")).status.success()
-    });
+    wait_for_success("the original serves", first, "get 1 --r 3 --strict");
     run_line(first, "cluster commit --wait");
-    wait_until("the cluster is healthy", || run_coronet(first, &["status"]).status.success());
+    wait_for_success("the cluster is healthy", first, "status");
 
     mounted.kill9();
     let _replacement = fleet.start_node(2, "new");
     wait_for_plan("replaces its former self");
     run_line(first, "cluster commit --wait --yes");
-    wait_until("the cluster is healthy", || run_coronet(first, &["status"]).status.success());
+    wait_for_success("the cluster is healthy", first, "status");
     nodes.into_iter().for_each(Server::kill9);
     for key in 0..KEYS {
         let line = format!("get {key} --r 1");
         wait_until("the new disk has the key", || {
-            run_coronet(&fleet.clients[2], &split_words(&line)).stdout == b"v"
+            try_line(&fleet.clients[2], &line).stdout == b"v"
         });
     }
 }
@@ -194,11 +189,7 @@ fn listed_nodes_that_have_all_lost_their_disks_found_no_cluster_beside_a_member(
         empty.iter().any(|it| it.read_log().contains("an older cluster"))
     });
     for node in &empty {
-        assert!(
-            !run_coronet(&node.addr, &split_words("put k v --w 1 --deadline-ms 300"))
-                .status
-                .success()
-        );
+        assert!(!try_line(&node.addr, "put k v --w 1 --deadline-ms 300").status.success());
     }
 }
 

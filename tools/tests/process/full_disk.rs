@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use crate::support::{Random, Server, build_command, expect_success, run_coronet};
+use crate::verify_journal;
 
 const DISK_BYTES: u64 = 768 << 20;
 /// Size of a file that is deleted to free space.
@@ -65,23 +66,8 @@ fn run_command(command: &mut Command) -> Result<(), String> {
 }
 
 fn load_tree(server: &Server, tree: &Path, prefix: &str, journal: &Path) -> Output {
-    build_command(
-        &server.addr,
-        &["load", "--quiet", "--in-flight", "8", "--prefix", prefix, "--acked"],
-    )
-    .arg(journal)
-    .arg(tree)
-    .output()
-    .unwrap()
-}
-
-fn verify_journal(server: &Server, tree: &Path, prefix: &str, journal: &Path) {
-    let output = build_command(&server.addr, &["verify", "--quiet", "--prefix", prefix, "--acked"])
-        .arg(journal)
-        .arg(tree)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{prefix}: {}", String::from_utf8_lossy(&output.stderr));
+    let arguments = ["load", "--quiet", "--in-flight", "8", "--prefix", prefix, "--acked"];
+    build_command(&server.addr, &arguments).arg(journal).arg(tree).output().unwrap()
 }
 
 /// Loads the tree under new prefixes until a load fails. Returns the prefixes with their journals,

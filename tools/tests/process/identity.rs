@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Command;
 
 use crate::cluster::{Cluster, wait_until, with_all_replicas};
-use crate::support::{Background, Server, find_free_addresses, locate_coronetd, run_coronet};
-use crate::{expect_failure, expect_warning, run_line, split_words};
+use crate::support::{Background, Server, find_free_addresses, locate_coronetd};
+use crate::{expect_failure, expect_warning, run_line, wait_for_success};
 
 fn start_pair() -> Cluster {
     let cluster = Cluster::start_with::<2>(2, &[("CORONET_PARTITIONS", "16")]);
@@ -19,7 +19,7 @@ fn start_pair() -> Cluster {
 fn create_backup(cluster: &Cluster) -> String {
     let line = format!("backup create {}", cluster.data_dir(0).with_file_name("backups").display());
     let addr = &cluster.addresses()[0];
-    wait_until("a backup succeeds", || run_coronet(addr, &split_words(&line)).status.success());
+    wait_for_success("a backup succeeds", addr, &line);
     format!("{line} second")
 }
 
@@ -56,15 +56,12 @@ fn detached_checkpoints_form_a_cluster_that_the_original_refuses() {
         copy
     });
     let get = "--keyspace carts get k --r all";
-    wait_until("the copy serves", || {
-        run_coronet(&copies[0].addr, &split_words(get)).status.success()
-    });
+    wait_for_success("the copy serves", &copies[0].addr, get);
     expect_failure(&copies[0].addr, &backup, 2, "--new-cluster");
     run_line(&copies[0].addr, "--keyspace carts delete k");
     assert_eq!(run_line(addr, get).trim(), "v");
-    wait_until("the copy can change", || {
-        run_line(&copies[0].addr, "cluster status").contains("leader)")
-    });
+    let status = || run_line(&copies[0].addr, "cluster status");
+    wait_until("the copy can change", || status().contains("leader)"));
 }
 
 #[test]
@@ -94,23 +91,10 @@ fn member_made_standalone_serves_its_keyspaces() {
     }
     run_line(addr, &format!("datadir verify {}", dir.display()));
     let [clients, http, peers] = find_free_addresses();
-    let returning = Background::start(
-        Command::new(locate_coronetd())
-            .env_clear()
-            .args([
-                "dev",
-                "--cores",
-                "1",
-                "--port",
-                clients.rsplit(':').next().unwrap(),
-                "--data-dir",
-            ])
-            .arg(&dir)
-            .envs([
-                ("CORONET_LISTEN_HTTP", &http),
-                ("CORONET_LISTEN_PEERS", &peers),
-                ("CORONET_CLUSTER_INITIAL_NODES", &peers),
-            ]),
-    );
+    let port = clients.rsplit(':').next().unwrap();
+    let mut node = Command::new(locate_coronetd());
+    node.env_clear().args(["dev", "--cores", "1", "--port", port, "--data-dir"]).arg(&dir);
+    node.env("CORONET_LISTEN_HTTP", &http).env("CORONET_LISTEN_PEERS", &peers);
+    let returning = Background::start(node.env("CORONET_CLUSTER_INITIAL_NODES", &peers));
     wait_until("the start is refused", || returning.read_log().contains("cannot return"));
 }

@@ -11,7 +11,7 @@ use coronet_tools::bench::workload::Workload;
 
 use crate::cluster::wait_until;
 use crate::support::{Server, build_command, locate_coronetd};
-use crate::{expect_failure, run_line, split_words, start_node};
+use crate::{expect_exit, expect_failure, run_line, split_words, start_node};
 
 /// As Notepad and PowerShell save a file.
 fn encode_for_windows(text: &str) -> [Vec<u8>; 2] {
@@ -32,8 +32,7 @@ fn load_settings(content: impl AsRef<[u8]>) -> Result<Config, String> {
 
 fn run_with_input(addr: &str, line: &str, input: &[u8]) {
     let input = with_file(input, |path| fs::File::open(path).unwrap());
-    let output = build_command(addr, &split_words(line)).stdin(input).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    expect_exit(build_command(addr, &split_words(line)).stdin(input), 0, "");
 }
 
 #[test]

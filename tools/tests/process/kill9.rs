@@ -10,6 +10,7 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::support::{Random, Server, build_command, run_coronet};
+use crate::{expect_exit, verify_journal};
 
 const KILL_ROUNDS: usize = 20;
 const TREE_FILES: u64 = 250;
@@ -55,21 +56,6 @@ fn wait_for_keys(journal: &Path, keys: u64, load: &mut Child) {
         );
         std::thread::sleep(Duration::from_micros(300));
     }
-}
-
-fn verify_journal(server: &Server, tree: &Path, prefix: &str, journal: &Path) {
-    let output = build_command(&server.addr, &["verify", "--quiet", "--prefix", prefix, "--acked"])
-        .arg(journal)
-        .arg(tree)
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "{prefix}: {:?}: {}{}",
-        output.status.code(),
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr)
-    );
 }
 
 /// Loads the tree, kills the server at a random point and verifies the journal, `rounds` times on
@@ -128,8 +114,7 @@ fn acknowledged_files_of_given_tree_survive_kills() {
     let server = Server::start(&scratch.path().join("count"));
     let journal = scratch.path().join("all");
     assert!(start_load(&server, &tree, "", &journal).wait().unwrap().success());
-    let output = build_command(&server.addr, &["verify", "--quiet"]).arg(&tree).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    expect_exit(build_command(&server.addr, &["verify", "--quiet"]).arg(&tree), 0, "");
     assert!(run_coronet(&server.addr, &["ping"]).status.success());
     let files = count_lines(&journal);
     assert!(server.stop().success());

@@ -6,9 +6,8 @@ use std::process::{Output, Stdio};
 
 use coronet_net::client::blocking::Client;
 
-use crate::support::{
-    Random, Server, build_command, expect_success, find_free_addresses, run_coronet,
-};
+use crate::support::{Random, build_command, expect_success, run_coronet};
+use crate::{assert_contains_all, start_listening_node, start_node, start_node_with};
 
 fn decode_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -55,9 +54,8 @@ fn record_trace(addr: &str, file: &Path, requests: &str, load: impl FnOnce()) ->
 
 #[test]
 fn replay_has_the_recorded_distributions_and_the_lab_runs_it() {
-    let dir = tempfile::tempdir().unwrap();
+    let (dir, server) = start_node_with(&[("CORONET_WRITE_DURABILITY", "buffered")]);
     let dir = dir.path();
-    let server = Server::start_with(&dir.join("data"), &[("CORONET_WRITE_DURABILITY", "buffered")]);
     let recorded = record_trace(&server.addr, &dir.join("first"), "303", || {
         let client = Client::connect(server.addr.as_str()).unwrap();
         let mut random = Random(1);
@@ -94,9 +92,8 @@ fn replay_has_the_recorded_distributions_and_the_lab_runs_it() {
 #[test]
 fn lab_resumes_and_its_command_configures_a_live_node() {
     const LAB: &str = "lab --keyspace live --keys 600 --requests 200 --rate 2000 --strategy tiered";
-    let dir = tempfile::tempdir().unwrap();
+    let (dir, server) = start_node();
     let dir = dir.path();
-    let server = Server::start(&dir.join("data"));
     run_lab("", dir, &format!("{LAB} --filter-bits 1"));
     let lab = run_lab("", dir, &format!("{LAB} --filter-bits 1,2"));
     assert!(lab.contains("1 of 2 runs are stored") && !lab.contains("[1/2"), "{lab}");
@@ -145,11 +142,6 @@ fn lab_resumes_and_its_command_configures_a_live_node() {
     assert!(count_probes() - before > 100, "filters of 1 or 2 bits let many absent keys pass");
 }
 
-fn start_with_resp(dir: &Path) -> (Server, String) {
-    let [resp] = find_free_addresses();
-    (Server::start_with(&dir.join("data"), &[("CORONET_LISTEN_RESP", &resp)]), resp)
-}
-
 /// Sends inline commands whose replies have one line.
 fn send_commands(resp: &str, commands: impl IntoIterator<Item = String>) -> Vec<String> {
     let mut stream = BufReader::new(std::net::TcpStream::connect(resp).unwrap());
@@ -177,9 +169,8 @@ fn measure_keys(addr: &str, resp: &str, database: u8, prefix: &str) -> [usize; 3
 
 #[test]
 fn replay_stores_what_redis_clients_have_stored_before_and_during_the_recording() {
-    let dir = tempfile::tempdir().unwrap();
+    let (dir, server, resp) = start_listening_node("CORONET_LISTEN_RESP");
     let dir = dir.path();
-    let (server, resp) = start_with_resp(dir);
     let (large, small) = ("x".repeat(3000), "x".repeat(200));
     let for_keys = |commands: &[String]| {
         send_commands(
@@ -211,11 +202,8 @@ fn replay_stores_what_redis_clients_have_stored_before_and_during_the_recording(
         );
     }
     expect_success(&server.addr, &["keyspace", "create", "db1"]);
-    assert!(
-        run_line(&server.addr, dir, "trace replay trace --keyspace db1 --load --speed 100")
-            .status
-            .success()
-    );
+    let replay = "trace replay trace --keyspace db1 --load --speed 100";
+    assert!(run_line(&server.addr, dir, replay).status.success());
     let [[keys, expiring, bytes], replayed] =
         [0, 1].map(|db| measure_keys(&server.addr, &resp, db, ""));
     assert_eq!([keys, expiring], replayed[..2]);
@@ -224,8 +212,7 @@ fn replay_stores_what_redis_clients_have_stored_before_and_during_the_recording(
 
 #[test]
 fn bench_sends_each_preset_over_both_protocols() {
-    let dir = tempfile::tempdir().unwrap();
-    let (server, resp) = start_with_resp(dir.path());
+    let (dir, server, resp) = start_listening_node("CORONET_LISTEN_RESP");
     std::fs::write(
         dir.path().join("cas"),
         "lifetime = '1h'\nmix = { conditional = 80, delete = 20 }",
@@ -269,12 +256,6 @@ fn lab_recommends_fifo_for_events_with_their_real_lifetime() {
     run_lab("", dir, LAB);
     set_backlog(dir, 0.0);
     let lab = run_lab("", dir, LAB);
-    assert!(
-        lab.contains("A lifetime of 7d lasts 2.0 s here") && lab.contains("use fifo(ttl=7d)"),
-        "{lab}"
-    );
-    assert!(
-        lab.contains("--compaction 'fifo(ttl=7d)'") && lab.contains("--compaction 'fifo(ttl=2s,"),
-        "{lab}"
-    );
+    assert_contains_all(&lab, &["A lifetime of 7d lasts 2.0 s here", "use fifo(ttl=7d)"]);
+    assert_contains_all(&lab, &["--compaction 'fifo(ttl=7d)'", "--compaction 'fifo(ttl=2s,"]);
 }

@@ -4,12 +4,12 @@ use coronet_net::client::blocking::Client;
 
 use crate::cluster::{Cluster, wait_until};
 use crate::support::run_coronet;
-use crate::{expect_failure, run_line};
+use crate::{expect_failure, run_line, try_line};
 
 /// Repeats a command until `cluster status` shows its effect: an election may outlast its timeout.
 fn change_until(addr: &str, line: &str, status: &str) {
     wait_until(line, || {
-        run_coronet(addr, &line.split(' ').collect::<Vec<_>>());
+        try_line(addr, line);
         run_line(addr, "cluster status").contains(status)
     });
 }

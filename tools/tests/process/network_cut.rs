@@ -9,7 +9,7 @@ use coronet_net::client::{ClientError, FeedStart, RequestOptions};
 use coronet_net::{ErrorCode, Quorum, QuorumMode, ReplyFlags};
 
 use crate::cluster::{Cluster, wait_until, with_all_replicas, with_strict_quorum};
-use crate::support;
+use crate::run_line;
 
 /// Keys that are read from all replicas after healing.
 const READ_KEYS: u32 = 24;
@@ -98,23 +98,17 @@ fn check_partition<const N: usize>(island: &[usize], island_quorum: u8, mainland
     let mut expected = Vec::new();
     for (n, base) in (0..).zip(&bases) {
         let mut siblings = write_side(&minority, "island", n, base, &island_options);
-        assert_eq!(
-            read_values(&minority, &make_key(n), &island_options).as_ref(),
-            Some(&siblings),
-            "key {n}"
-        );
+        let found = read_values(&minority, &make_key(n), &island_options);
+        assert_eq!(found.as_ref(), Some(&siblings), "key {n}");
         let others = write_side(&majority, "mainland", n, base, &mainland_options);
-        assert_eq!(
-            read_values(&majority, &make_key(n), &mainland_options).as_ref(),
-            Some(&others),
-            "key {n}"
-        );
+        let found = read_values(&majority, &make_key(n), &mainland_options);
+        assert_eq!(found.as_ref(), Some(&others), "key {n}");
         siblings.extend(others);
         expected.push(siblings);
     }
 
     proxies.heal_partition();
-    (0..N).for_each(|index| cluster.wait_until_connected(index));
+    cluster.wait_until_all_connected();
     // Without any read, hinted handoff brings the writes of both sides to each replica.
     for index in 0..N {
         let client = cluster.connect_client(index);
@@ -196,7 +190,7 @@ fn isolated_node_refuses_strict_requests_immediately() {
 fn client_that_knows_only_the_isolated_node_is_served_by_the_others() {
     let cluster = Cluster::start_partitionable::<3>(3);
     let addr = &cluster.addresses()[2];
-    let run = |line: &str| support::expect_success(addr, &line.split(' ').collect::<Vec<_>>());
+    let run = |line| run_line(addr, line);
     run("keyspace create carts --feed 1MiB");
     for index in 0..2 {
         let carts = cluster.connect_client(index).keyspace("carts");
@@ -207,8 +201,8 @@ fn client_that_knows_only_the_isolated_node_is_served_by_the_others() {
         wait_for_suspects(&cluster.connect_client(index), suspects);
     }
     run("put k v --ttl 1h --keyspace carts");
-    assert_eq!(run("get k --keyspace carts"), b"v");
-    assert_eq!(run("ls --keyspace carts"), b"k\n");
+    assert_eq!(run("get k --keyspace carts"), "v");
+    assert_eq!(run("ls --keyspace carts"), "k\n");
     let connect = || Client::connect(addr.as_str()).unwrap().keyspace("carts");
     assert!(connect().multi_get(&[b"j", b"k"]).iter().all(Result::is_ok));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -239,15 +233,9 @@ fn monotonic_read_fails_until_other_replicas_have_the_value() {
     proxies.heal_partition();
     let long_timeout = monotonic.clone().timeout(Duration::from_secs(10));
     wait_until("the monotonic read succeeds", || writer.get_with(b"k", &long_timeout).is_ok());
+    let own_copy = with_strict_quorum().r(Quorum(1));
     for index in 0..3 {
-        let response = cluster
-            .connect_client(index)
-            .get_with(b"k", &with_strict_quorum().r(Quorum(1)))
-            .unwrap();
-        assert_eq!(
-            response.value().unwrap(),
-            Some(&b"new"[..]),
-            "node {index} after the monotonic read"
-        );
+        let found = cluster.connect_client(index).get_with(b"k", &own_copy).unwrap();
+        assert_eq!(found.value().unwrap(), Some(&b"new"[..]), "node {index} after the read");
     }
 }

@@ -9,8 +9,7 @@ use coronet_ring::placement::table::MAX_REPLICAS;
 use regex::Regex;
 use serde_json::Value;
 
-use crate::run_line;
-use crate::support::{Server, find_free_addresses};
+use crate::{run_line, start_listening_node};
 
 static DOCUMENT: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_str(include_str!("../../../docs/openapi.json")).unwrap());
@@ -19,13 +18,6 @@ const TRANSPORT_HEADERS: [&str; 6] =
 
 fn resolve_ref(value: &'static Value) -> &'static Value {
     value["$ref"].as_str().map_or(value, |path| DOCUMENT.pointer(&path[1..]).unwrap())
-}
-
-/// Also returns the address of the HTTP port.
-fn start_node() -> (tempfile::TempDir, Server, String) {
-    let (dir, [http]) = (tempfile::tempdir().unwrap(), find_free_addresses());
-    let node = Server::start_with(dir.path(), &[("CORONET_LISTEN_HTTP", &http)]);
-    (dir, node, http)
 }
 
 /// Returns the status, which the operation must document with all its headers.
@@ -66,27 +58,21 @@ fn format_example(path: &str, method: &str) -> String {
 
 #[test]
 fn every_example_succeeds() {
-    let (_dir, node, http) = start_node();
+    let (_dir, node, http) = start_listening_node("CORONET_LISTEN_HTTP");
     run_line(&node.addr, "keyspace set default --feed 1MiB");
     run_line(&node.addr, "put greeting hello");
     let mut writes = 0;
     for (path, item) in DOCUMENT["paths"].as_object().unwrap() {
-        assert_eq!(
-            send_request(&http, &item["get"], &format_example(path, "get"), ""),
-            "200",
-            "{path}"
-        );
+        let status = send_request(&http, &item["get"], &format_example(path, "get"), "");
+        assert_eq!(status, "200", "{path}");
         for method in ["put", "patch", "delete"] {
             let Some(operation) = item.get(method) else { continue };
             let schema = &operation["requestBody"]["content"]["application/json"]["schema"];
             for body in resolve_ref(schema)["examples"].as_array().unwrap() {
                 writes += 1;
                 let head = format_example(path, method).replace("greeting", &writes.to_string());
-                assert_eq!(
-                    send_request(&http, operation, &head, &body.to_string()),
-                    "200",
-                    "{head}{body}"
-                );
+                let status = send_request(&http, operation, &head, &body.to_string());
+                assert_eq!(status, "200", "{head}{body}");
             }
         }
     }
@@ -101,16 +87,14 @@ fn every_example_succeeds() {
     ] {
         let line = format!("{} /kv/raw HTTP/1.1", method.to_uppercase());
         let head = format!("{line}\r\nAccept: application/octet-stream\r\n{header}");
-        assert_eq!(
-            send_request(&http, &DOCUMENT["paths"]["/kv/{key}"][method], &head, "{}"),
-            status
-        );
+        let operation = &DOCUMENT["paths"]["/kv/{key}"][method];
+        assert_eq!(send_request(&http, operation, &head, "{}"), status);
     }
 }
 
 #[test]
 fn patterns_allow_only_what_a_node_accepts() {
-    let (_dir, _node, http) = start_node();
+    let (_dir, _node, http) = start_listening_node("CORONET_LISTEN_HTTP");
     let compile_pattern = |name: &str| {
         let parameter = &DOCUMENT["components"]["parameters"][name];
         let pattern = Regex::new(parameter["schema"]["pattern"].as_str().unwrap()).unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::support::{Server, find_free_addresses};
-use crate::{expect_failure, run_line, start_node};
+use crate::{assert_contains_all, expect_failure, run_line, start_node};
 
 #[test]
 fn live_setting_applies_to_the_next_request_and_ends_with_the_process() {
@@ -52,9 +52,8 @@ fn bundle_has_no_keys_values_or_secrets() {
     let command = format!("debug bundle --out {0}/b.tar --log {0}/log", dir.display());
     run_line(&server.addr, &command);
     let bundle = fs::read_to_string(dir.join("b.tar")).unwrap();
-    for part in ["(hidden)", "uptime_seconds", "coronet_ready", "node.data_cores", "took long"] {
-        assert!(bundle.contains(part), "{part} is missing");
-    }
+    let parts = ["(hidden)", "uptime_seconds", "coronet_ready", "node.data_cores", "took long"];
+    assert_contains_all(&bundle, &parts);
     assert_eq!(bundle.lines().find(|line| line.contains("hush-")), None);
     expect_failure(&server.addr, &command, 8, "name a new file");
 }

@@ -25,8 +25,7 @@ fn write_without_last_node(cluster: &mut Cluster, write: impl FnOnce(&Client)) -
     cluster.kill_node(2);
     write(&cluster.connect_client(0));
     cluster.kill_node(0);
-    cluster.restart_node(2);
-    cluster.wait_until_connected(2);
+    cluster.restart_and_connect(2);
     cluster.connect_client(2)
 }
 
@@ -46,10 +45,8 @@ fn blind_writes_through_a_node_that_lags_supersede_what_it_has_missed() {
     behind.put_with(b"without token", b"new", &with_strict_quorum().without_token()).unwrap();
     behind.delete(b"deleted").unwrap();
     behind.delete(b"deleted set").unwrap();
-    assert_eq!(
-        behind.mutate(b"emptied set", &Mutation::remove_members(["old"])).unwrap().result,
-        1
-    );
+    let emptied = behind.mutate(b"emptied set", &Mutation::remove_members(["old"])).unwrap();
+    assert_eq!(emptied.result, 1);
     for key in ["replaced", "without token", "replaced set"] {
         assert_eq!(read_values(&behind, key.as_bytes()), [b"new"], "{key}");
     }
@@ -79,10 +76,8 @@ fn repetition_after_many_writes_changes_nothing_through_a_node_that_lags() {
     if let Err(error) = behind.mutate_with(b"count", &Mutation::increment(1), &once) {
         assert_eq!(error.code(), Some(ErrorCode::TooOld));
     }
-    assert_eq!(
-        cluster.connect_client(1).mutate(b"count", &Mutation::increment(0)).unwrap().result,
-        51
-    );
+    let count = cluster.connect_client(1).mutate(b"count", &Mutation::increment(0)).unwrap();
+    assert_eq!(count.result, 51);
 }
 
 struct Redis(BufReader<TcpStream>);
@@ -94,8 +89,7 @@ impl Redis {
         cluster.stop_node(node);
         cluster.settings.retain(|(name, _)| *name != "CORONET_LISTEN_RESP");
         cluster.settings.push(("CORONET_LISTEN_RESP", address));
-        cluster.restart_node(node);
-        cluster.wait_until_connected(node);
+        cluster.restart_and_connect(node);
         [(); 2].map(|()| Redis(BufReader::new(TcpStream::connect(address).unwrap())))
     }
 
@@ -182,8 +176,7 @@ fn setting_of_one_node_makes_the_databases_linearizable_on_all() {
     run_line(addr, "keyspace create own");
     cluster.stop_node(0);
     cluster.settings.push(("CORONET_RESP_DATABASES", "linearizable"));
-    cluster.restart_node(0);
-    cluster.wait_until_connected(0);
+    cluster.restart_and_connect(0);
     let list_switched = || {
         let listing = run_line(other, "keyspace ls");
         let lines = listing.lines().filter(|line| line.contains("linearizable"));

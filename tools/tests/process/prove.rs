@@ -5,7 +5,7 @@ use std::fs;
 use rustix::process::Signal;
 
 use crate::bench_hosts::{Hosts, Run, SECOND};
-use crate::{expect_failure, run_line, start_node, support};
+use crate::{assert_contains_all, expect_failure, run_line, start_node, support};
 
 #[test]
 fn plan_outgrows_the_memory_and_nothing_starts_without_consent_or_room() {
@@ -14,10 +14,8 @@ fn plan_outgrows_the_memory_and_nothing_starts_without_consent_or_room() {
     let output = support::run_coronet(&server.addr, &["prove"]);
     let plan = String::from_utf8_lossy(&output.stdout);
     assert!(!output.status.success() && !plan.contains("warning"), "{output:?}");
-    for text in ["stores 2.0 times its memory", "with compactions, about", "25 min 40 s of trials"]
-    {
-        assert!(plan.contains(text), "{plan}");
-    }
+    let parts = ["stores 2.0 times its memory", "with compactions, about", "25 min 40 s of trials"];
+    assert_contains_all(&plan, &parts);
     for (options, code, message) in [
         ("--data 1MiB", 2, "add --yes"),
         ("--data 500TiB", 8, "free some space, or use a smaller --data"),

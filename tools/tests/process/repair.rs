@@ -7,17 +7,16 @@ use std::time::{Duration, Instant};
 
 use coronet_net::Quorum;
 use coronet_net::client::RequestOptions;
-use coronet_net::report::{HintStatus, NodeStatus};
+use coronet_net::report::HintStatus;
 
-use crate::cluster;
-use crate::cluster::{Cluster, with_all_replicas, with_strict_quorum};
+use crate::cluster::{Cluster, wait_until, with_all_replicas, with_strict_quorum};
+use crate::files::find_files;
 use crate::support::{expect_success, run_coronet};
+use crate::{
+    expect_failure, fetch_status, make_key, read_stdout, run_json, run_line, wait_for_stdout,
+};
 
 const KEYS: u32 = 300;
-
-fn make_key(n: u32) -> Vec<u8> {
-    format!("key/{n:05}").into_bytes()
-}
 
 /// Removes all data, as if the disk had been replaced; the node retains its identity.
 fn wipe_disk(data_dir: &Path) {
@@ -29,22 +28,6 @@ fn wipe_disk(data_dir: &Path) {
             fs::remove_file(&path).unwrap();
         }
     }
-}
-
-fn find_sstables(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
-        if path.is_dir() {
-            found.extend(find_sstables(&path));
-        } else if path.extension().is_some_and(|extension| extension == "sst") {
-            found.push(path);
-        }
-    }
-    found
-}
-
-fn run_repair(addr: &str) -> serde_json::Value {
-    serde_json::from_slice(&expect_success(addr, &["repair", "--json"])).unwrap()
 }
 
 #[test]
@@ -64,30 +47,16 @@ fn replicas_without_data_or_hints_are_repaired() {
     wipe_disk(&cluster.data_dir(0));
     cluster.restart_node(0);
     cluster.restart_node(2);
-    (0..3).for_each(|index| cluster.wait_until_connected(index));
+    cluster.wait_until_all_connected();
 
-    cluster::wait_until("the rebuild ends", || {
-        read_counter(&cluster, 0, "node.incomplete_partitions") == 0
-    });
+    wait_until("the rebuild ends", || cluster.read_counter(0, "node.incomplete_partitions") == 0);
     let addr = cluster.addresses().join(",");
-    run_repair(&addr);
-    let own_copy = with_strict_quorum().r(Quorum(1));
-    for index in 0..3 {
-        let client = cluster.connect_client(index);
-        for n in 0..KEYS {
-            let found = client.get_with(&make_key(n), &own_copy).unwrap();
-            assert_eq!(
-                found.value().unwrap(),
-                Some(&n.to_le_bytes()[..]),
-                "key {n} of node {index}"
-            );
-        }
-    }
-    let second_repair = run_repair(&addr);
+    run_json(&addr, "repair");
+    (0..3).for_each(|index| assert_values(&cluster, index, |n| n.to_le_bytes().to_vec()));
+    let second_repair = run_json(&addr, "repair");
     assert_eq!(second_repair["nodes"], 3);
     assert_eq!(second_repair["keys_repaired"], 0);
-    let status = expect_success(&cluster.addresses()[1], &["status"]);
-    let status = String::from_utf8(status).unwrap();
+    let status = run_line(&cluster.addresses()[1], "status");
     assert!(status.contains("replicas: all equal as of"), "{status}");
 
     let unknown = run_coronet(&addr, &["repair", "unknown"]);
@@ -100,23 +69,24 @@ fn replicas_without_data_or_hints_are_repaired() {
     assert_eq!((&summary["nodes"], &summary["nodes_down"]), (&2.into(), &1.into()));
 }
 
-fn read_counter(cluster: &Cluster, index: usize, name: &str) -> u64 {
-    cluster.connect_client(index).stats().unwrap().get(name).unwrap()
+fn assert_all_keys(cluster: &Cluster, index: usize, value: &[u8]) {
+    assert_values(cluster, index, |_| value.to_vec());
 }
 
-fn assert_all_keys(cluster: &Cluster, index: usize, value: &[u8]) {
+/// Reads the node's own copy of each key.
+fn assert_values(cluster: &Cluster, index: usize, make_value: impl Fn(u32) -> Vec<u8>) {
     let client = cluster.connect_client(index);
     for n in 0..KEYS {
         let found = client.get_with(&make_key(n), &with_strict_quorum().r(Quorum(1))).unwrap();
-        assert!(found.value().unwrap() == Some(value), "key {n} of node {index}");
+        assert!(found.value().unwrap() == Some(&make_value(n)[..]), "key {n} of node {index}");
     }
 }
 
 /// Waits for the rebuild of node 0, then reads its copies while no other node can help.
 fn assert_rebuilt(mut cluster: Cluster, value: &[u8]) {
-    cluster::wait_until("the rebuild ends", || {
-        read_counter(&cluster, 0, "engine.quarantined_ranges") == 0
-            && read_counter(&cluster, 0, "node.incomplete_partitions") == 0
+    wait_until("the rebuild ends", || {
+        cluster.read_counter(0, "engine.quarantined_ranges") == 0
+            && cluster.read_counter(0, "node.incomplete_partitions") == 0
     });
     cluster.kill_node(1);
     cluster.kill_node(2);
@@ -137,9 +107,9 @@ const LONG_VALUE: &[u8] = &[7; 4 << 10];
 /// A cluster, and an SSTable of node 0 that no compaction will replace.
 fn start_flushed_cluster() -> (Cluster, PathBuf) {
     let cluster = start_filled_cluster(LONG_VALUE);
-    cluster::wait_until("a flush ends", || read_counter(&cluster, 0, "engine.flush_bytes") > 0);
-    let tables = find_sstables(&cluster.data_dir(0));
-    assert!(tables.len() < 4 && read_counter(&cluster, 0, "engine.compactions") == 0, "{tables:?}");
+    wait_until("a flush ends", || cluster.read_counter(0, "engine.flush_bytes") > 0);
+    let tables = find_files(&cluster.data_dir(0), ".sst");
+    assert!(tables.len() < 4 && cluster.read_counter(0, "engine.compactions") == 0, "{tables:?}");
     (cluster, tables.into_iter().min().unwrap())
 }
 
@@ -149,8 +119,8 @@ fn damaged_block_heals_without_an_operator() {
     let file = fs::OpenOptions::new().write(true).open(table).unwrap();
     file.write_all_at(b"damage", file.metadata().unwrap().len() / 2).unwrap();
     expect_success(&cluster.addresses()[0], &["scrub", "--now"]);
-    cluster::wait_until("the scrub finds the damage", || {
-        read_counter(&cluster, 0, "engine.damaged_blocks") > 0
+    wait_until("the scrub finds the damage", || {
+        cluster.read_counter(0, "engine.damaged_blocks") > 0
     });
     assert_all_keys(&cluster, 0, LONG_VALUE);
     assert_rebuilt(cluster, LONG_VALUE);
@@ -175,33 +145,20 @@ fn replaced_disk_accepts_writes_and_returns_no_wrong_value_during_its_rebuild() 
     cluster.kill_node(0);
     cluster.restart_node(0);
     let client = cluster.connect_client(0);
-    cluster::wait_until("the nodes connect", || {
+    wait_until("the nodes connect", || {
         client.put_with(b"probe", b"", &with_strict_quorum()).is_ok()
     });
     assert_all_keys(&cluster, 0, b"old");
-    let status = run_coronet(&cluster.addresses()[1], &["status"]).stdout;
-    assert!(String::from_utf8(status).unwrap().contains("REBUILDING"));
+    let addresses = cluster.addresses();
+    assert!(read_stdout(&addresses[1], "status").contains("REBUILDING"));
     for command in ["status", "ring"] {
-        cluster::wait_until("one complete replica is no majority", || {
-            let output = run_coronet(&cluster.addresses()[1], &[command]).stdout;
-            String::from_utf8(output).unwrap().contains("WITHOUT a majority")
-        });
+        wait_for_stdout("one replica is no majority", &addresses[1], command, "WITHOUT a majority");
     }
-    crate::expect_failure(
-        &cluster.addresses()[1],
-        "repair --keyspace none",
-        5,
-        "keyspace \"none\"",
-    );
-    cluster::wait_until("top shows the rebuild", || {
-        let top = run_coronet(&cluster.addresses()[0], &["top", "--once"]).stdout;
-        String::from_utf8_lossy(&top).contains("REBUILDING")
-    });
+    expect_failure(&addresses[1], "repair --keyspace none", 5, "keyspace \"none\"");
+    wait_for_stdout("top shows the rebuild", &addresses[0], "top --once", "REBUILDING");
     client.delete_with(&make_key(0), &with_strict_quorum()).unwrap();
-    assert_eq!(
-        client.get_with(&make_key(0), &with_strict_quorum().r(Quorum(1))).unwrap().value().unwrap(),
-        None
-    );
+    let deleted = client.get_with(&make_key(0), &with_strict_quorum().r(Quorum(1))).unwrap();
+    assert_eq!(deleted.value().unwrap(), None);
     client.put_with(&make_key(0), b"old", &with_strict_quorum()).unwrap();
     cluster.restart_node(2);
     assert_rebuilt(cluster, b"old");
@@ -215,14 +172,14 @@ fn collected_keys_stay_deleted_when_a_node_is_restored() {
     let client = cluster.connect_client(1);
     let all = with_strict_quorum().w(Quorum::ALL).r(Quorum::ALL);
     for n in 0..KEYS + 50 {
-        cluster::wait_until("a write", || client.put_with(&make_key(n), b"value", &all).is_ok());
+        wait_until("a write", || client.put_with(&make_key(n), b"value", &all).is_ok());
     }
     expect_success(&cluster.addresses()[0], &["checkpoint", "create", "before"]);
     for n in KEYS..KEYS + 50 {
-        cluster::wait_until("a deletion", || client.delete_with(&make_key(n), &all).is_ok());
+        wait_until("a deletion", || client.delete_with(&make_key(n), &all).is_ok());
     }
-    cluster::wait_until("the tombstones are collected", || {
-        (0..3).all(|index| read_counter(&cluster, index, "node.keys_collected") >= 50)
+    wait_until("the tombstones are collected", || {
+        (0..3).all(|index| cluster.read_counter(index, "node.keys_collected") >= 50)
     });
 
     cluster.kill_node(0);
@@ -232,18 +189,17 @@ fn collected_keys_stay_deleted_when_a_node_is_restored() {
     fs::rename(lost.join("checkpoints/before"), &data_dir).unwrap();
     cluster.restart_node(0);
     for n in KEYS..KEYS + 50 {
-        cluster::wait_until("a read of all replicas", || {
+        wait_until("a read of all replicas", || {
             let found = client.get_with(&make_key(n), &all);
             found.inspect(|found| assert_eq!(found.value().unwrap(), None, "key {n}")).is_ok()
         });
     }
-    assert_eq!(read_counter(&cluster, 0, "node.ghosts_dropped"), 50);
+    assert_eq!(cluster.read_counter(0, "node.ghosts_dropped"), 50);
     assert_rebuilt(cluster, b"value");
 }
 
 fn fetch_hints(cluster: &Cluster) -> HintStatus {
-    let status = expect_success(&cluster.addresses()[0], &["top", "--json"]);
-    let status: NodeStatus = serde_json::from_slice(&status).unwrap();
+    let status = fetch_status(&cluster.addresses()[0]);
     status.hints.into_iter().max_by_key(|hints| hints.bytes).unwrap_or_default()
 }
 
@@ -254,23 +210,22 @@ fn writes_beyond_the_hint_limit_arrive_after_restarts_of_both_sides() {
     cluster.settings.push(("CORONET_CLUSTER_MAX_HINT_BYTES", "1 KiB"));
     cluster.kill_node(2);
     cluster.kill_node(0);
-    cluster.restart_node(0);
-    cluster.wait_until_connected(0);
+    cluster.restart_and_connect(0);
     let client = cluster.connect_client(0);
     let expiring = with_strict_quorum().ttl(Duration::from_secs(3600));
     (0..KEYS).for_each(|n| drop(client.put_with(&make_key(n), b"value", &expiring).unwrap()));
-    cluster::wait_until("hints overflow", || read_counter(&cluster, 0, "node.hint_overflows") > 0);
-    cluster::wait_until("hints age", || fetch_hints(&cluster).age_seconds >= 2);
+    wait_until("hints overflow", || cluster.read_counter(0, "node.hint_overflows") > 0);
+    wait_until("hints age", || fetch_hints(&cluster).age_seconds >= 2);
     cluster.stop_node(0);
     let stopped = Instant::now();
     cluster.restart_node(0);
-    cluster::wait_until("hints are older than the process", || {
+    wait_until("hints are older than the process", || {
         stopped.elapsed().as_secs() + 2 <= fetch_hints(&cluster).age_seconds
     });
 
     cluster.restart_node(2);
-    cluster::wait_until("hints are delivered", || fetch_hints(&cluster).hints == 0);
-    assert!(read_counter(&cluster, 0, "node.directed_repairs") > 0);
+    wait_until("hints are delivered", || fetch_hints(&cluster).hints == 0);
+    assert!(cluster.read_counter(0, "node.directed_repairs") > 0);
     cluster.kill_node(0);
     cluster.kill_node(1);
     assert_all_keys(&cluster, 2, b"value");

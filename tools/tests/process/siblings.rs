@@ -6,8 +6,7 @@ use coronet_net::Mutation;
 use coronet_net::client::blocking::Client;
 use coronet_net::client::{ClientError, RequestOptions};
 
-use crate::support::run_coronet;
-use crate::{expect_failure, run_line, split_words, start_node};
+use crate::{expect_failure, run_line, start_node, try_line};
 
 /// Each write has the context of the same read; `None` deletes.
 fn write_concurrently(client: &Client, key: &[u8], values: &[Option<&str>]) {
@@ -47,7 +46,7 @@ fn command_prints_no_single_value_of_a_key_that_has_two() {
     let addr = &server.addr;
     write_concurrently(&Client::connect(addr).unwrap(), b"cart", &[Some("eggs"), Some("tea")]);
     for (line, code) in [("get cart", 4), ("put cart jam --if-absent", 9)] {
-        let output = run_coronet(addr, &split_words(line));
+        let output = try_line(addr, line);
         assert!(output.status.code() == Some(code) && output.stdout.is_empty(), "{output:?}");
     }
     assert_eq!(run_line(addr, "get cart --lww"), "tea");

@@ -1,23 +1,21 @@
 //! The cluster version of data directories of release 4d45d51d.
 
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::wait_until;
-use crate::run_line;
+use crate::files::copy_tree;
 use crate::support::{Server, find_free_addresses, run_coronet};
+use crate::{run_line, wait_for_success};
 
 const SAMPLES: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/releases/4d45d51d/stored/.");
 
 fn copy_samples() -> TempDir {
     let scratch = tempfile::tempdir().unwrap();
-    assert!(
-        Command::new("cp").args(["-r", SAMPLES]).arg(scratch.path()).status().unwrap().success()
-    );
+    copy_tree(Path::new(SAMPLES), scratch.path());
     scratch
 }
 
@@ -70,15 +68,11 @@ fn cluster_reaches_version_3_while_a_node_is_down() {
         let settings = [initial, ("CORONET_LISTEN_PEERS", &peers[n])];
         Server::start_at(&find_free_addresses::<1>()[0], &dirs[n], &settings)
     };
-    let succeeds = |node: &Server, line: &[&str]| run_coronet(&node.addr, line).status.success();
     let nodes = [start(0), start(1)];
     assert!(nodes.iter().all(|node| read_status(node)["cluster_version"] == 3));
-    let put = ["put", "new", "value", "--if-absent"];
-    wait_until("a conditional write succeeds", || succeeds(&nodes[0], &put));
+    wait_for_success("a conditional write succeeds", &nodes[0].addr, "put new value --if-absent");
     assert!(can_go_back(&dirs[2]));
     let last = start(2);
-    wait_until("the last node serves", || {
-        succeeds(&last, &["get", "new", "--r", "all", "--strict"])
-    });
+    wait_for_success("the last node serves", &last.addr, "get new --r all --strict");
     assert!(!dirs.iter().any(|dir| can_go_back(dir)));
 }

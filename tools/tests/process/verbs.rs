@@ -7,7 +7,9 @@ use std::process::{Output, Stdio};
 use coronet_net::client::blocking::Client;
 
 use crate::cluster::wait_until;
-use crate::{expect_failure, press_ctrl_c, run_line, split_words, start_node, support};
+use crate::{
+    expect_exit, expect_failure, press_ctrl_c, run_line, split_words, start_node, support,
+};
 
 fn pipe_input(addr: &str, line: &str, input: &str) -> Output {
     let mut command = support::build_command(addr, &split_words(line));
@@ -107,9 +109,7 @@ fn values_are_compressed_unless_the_keyspace_turns_that_off() {
 fn restore_names_the_variable_that_does_not_limit_it() {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_coronet"));
     command.args(["--addr", "127.0.0.1:1", "restore", "backups"]).env("CORONET_KEYSPACE", "shop");
-    let output = command.output().unwrap();
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(2) && text.contains("CORONET_KEYSPACE"), "{output:?}");
+    expect_exit(&mut command, 2, "CORONET_KEYSPACE");
 }
 
 #[test]
@@ -219,8 +219,7 @@ fn completions_and_man_pages_cover_subcommands() {
 
 #[test]
 fn closed_standard_error_does_not_fail_a_command() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = crate::Server::start(dir.path());
+    let (_scratch, server) = start_node();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let put = ["put", "key", "value", "--ttl", "2h", "--explain"];
@@ -241,7 +240,5 @@ fn json_has_each_value_once() {
 fn retired_switch_is_refused_by_name() {
     crate::expect_failure("", "put k v --compat 57a38a05", 2, "--compat");
     let mut put = crate::support::build_command("", &["put", "k", "v"]);
-    let output = put.env("CORONET_COMPAT", "57a38a05").output().unwrap();
-    let is_named = String::from_utf8_lossy(&output.stderr).contains("CORONET_COMPAT");
-    assert!(output.status.code() == Some(2) && is_named, "{output:?}");
+    expect_exit(put.env("CORONET_COMPAT", "57a38a05"), 2, "CORONET_COMPAT");
 }

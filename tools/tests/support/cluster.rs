@@ -81,9 +81,7 @@ impl Cluster {
             let node = cluster.launch_node(index);
             cluster.nodes.push(Some(node));
         }
-        for index in 0..count {
-            cluster.wait_until_connected(index);
-        }
+        cluster.wait_until_all_connected();
         cluster
     }
 
@@ -147,6 +145,14 @@ impl Cluster {
         });
     }
 
+    pub fn wait_until_all_connected(&self) {
+        (0..self.nodes.len()).for_each(|index| self.wait_until_connected(index));
+    }
+
+    pub fn read_counter(&self, index: usize, name: &str) -> u64 {
+        self.connect_client(index).stats().unwrap().get(name).unwrap()
+    }
+
     /// Ends the node with SIGKILL.
     pub fn kill_node(&mut self, index: usize) {
         self.nodes[index].take().expect("the node runs").kill9();
@@ -175,6 +181,17 @@ impl Cluster {
 
     pub fn restart_node(&mut self, index: usize) {
         self.nodes[index] = Some(self.launch_node(index));
+    }
+
+    pub fn restart_and_connect(&mut self, index: usize) {
+        self.restart_node(index);
+        self.wait_until_connected(index);
+    }
+
+    /// Kills all nodes before it starts any.
+    pub fn crash_and_restart(&mut self) {
+        (0..self.nodes.len()).for_each(|index| self.kill_node(index));
+        (0..self.nodes.len()).for_each(|index| self.restart_node(index));
     }
 }
 

@@ -94,7 +94,7 @@ impl Drop for Background {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
-            eprintln!("--- coronet printed ---\n{}", self.read_log());
+            eprintln!("--- the process printed ---\n{}", self.read_log());
         }
     }
 }
@@ -110,9 +110,8 @@ fn choose_cpus(cores: usize) -> String {
 
 /// A running `coronetd`. Dropping it kills the process.
 pub struct Server {
-    child: Child,
+    process: Background,
     pub addr: String,
-    log: NamedTempFile,
 }
 
 impl Server {
@@ -168,7 +167,7 @@ impl Server {
             .stderr(output)
             .spawn()
             .expect("start coronetd");
-        let mut server = Server { child, addr: clients.to_owned(), log };
+        let mut server = Server { process: Background { child, log }, addr: clients.to_owned() };
         server.wait_until_ready();
         server
     }
@@ -176,7 +175,7 @@ impl Server {
     fn wait_until_ready(&mut self) {
         let started = Instant::now();
         loop {
-            if let Some(status) = self.child.try_wait().expect("wait") {
+            if let Some(status) = self.process.child.try_wait().expect("wait") {
                 panic!("coronetd ended with {status} at start:\n{}", self.read_log());
             }
             // A node with TLS or users rejects the ping, which then exits with code 7.
@@ -195,16 +194,16 @@ impl Server {
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.child.id()
     }
 
     /// Returns the output of the server so far.
     pub fn read_log(&self) -> String {
-        fs::read_to_string(self.log.path()).unwrap_or_default()
+        self.process.read_log()
     }
 
     pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("wait").is_none()
+        self.process.child.try_wait().expect("wait").is_none()
     }
 
     /// Sends SIGSTOP and returns when all threads have stopped; connections stay open.
@@ -227,14 +226,14 @@ impl Server {
     }
 
     fn send_signal(&self, signal: rustix::process::Signal) {
-        let pid = rustix::process::Pid::from_child(&self.child);
+        let pid = rustix::process::Pid::from_child(&self.process.child);
         rustix::process::kill_process(pid, signal).expect("signal");
     }
 
     /// Sends SIGKILL and waits for the process.
     pub fn kill9(mut self) {
-        self.child.kill().expect("kill -9");
-        self.child.wait().expect("wait");
+        self.process.child.kill().expect("kill -9");
+        self.process.child.wait().expect("wait");
     }
 
     /// Sends SIGTERM and waits for the process.
@@ -242,7 +241,7 @@ impl Server {
         self.send_signal(rustix::process::Signal::TERM);
         let started = Instant::now();
         loop {
-            if let Some(status) = self.child.try_wait().expect("wait") {
+            if let Some(status) = self.process.child.try_wait().expect("wait") {
                 return status;
             }
             assert!(
@@ -251,16 +250,6 @@ impl Server {
                 self.read_log()
             );
             std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            eprintln!("--- coronetd printed ---\n{}", self.read_log());
         }
     }
 }

@@ -4,20 +4,6 @@ use super::*;
 
 const TOKENS: [Option<&Token>; 2] = [None, Some(&[2; 16])];
 
-impl Replica {
-    /// The first step of a blind write of 2, and the copy that it leaves.
-    fn start_blind(&mut self, token: Option<&'static Token>) -> (FirstStep<'static>, Replica) {
-        let change = Change { token, ..build_blind(&[2; 16]) };
-        let first = FirstStep::describe(&change, &self.write(&change, None).unwrap()).unwrap();
-        (first, self.clone())
-    }
-
-    fn replace(&mut self, read: &Replica, value: u8) {
-        let context = Some(&read.object().context());
-        self.write(&Change { context, replace: false, ..build_blind(&[value; 16]) }, None).unwrap();
-    }
-}
-
 #[test]
 fn second_step_spares_the_replacement_of_its_write_with_any_clock() {
     for (token, skew) in TOKENS.into_iter().flat_map(|token| [(token, 0), (token, 1_000_000)]) {

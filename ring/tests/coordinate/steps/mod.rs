@@ -84,6 +84,18 @@ impl Replica {
         Ok(())
     }
 
+    /// The first step of a blind write of 2, and the copy that it leaves.
+    fn start_blind(&mut self, token: Option<&'static Token>) -> (FirstStep<'static>, Replica) {
+        let change = Change { token, ..build_blind(&[2; 16]) };
+        let first = FirstStep::describe(&change, &self.write(&change, None).unwrap()).unwrap();
+        (first, self.clone())
+    }
+
+    fn replace(&mut self, read: &Replica, value: u8) {
+        let context = Some(&read.object().context());
+        self.write(&Change { context, replace: false, ..build_blind(&[value; 16]) }, None).unwrap();
+    }
+
     fn take_second_step(&mut self, first: FirstStep<'_>, copies: [&Replica; 2]) {
         copies.iter().for_each(|copy| self.merge(copy));
         let step = SecondStep::new(first, &copies.map(Replica::bytes), self.clock).unwrap();
@@ -172,9 +184,7 @@ fn blind_writes_supersede_earlier_ones_and_leave_a_value_in_any_interleaving() {
 fn second_step_does_not_undo_the_deletion_of_its_write() {
     let [mut a, mut b, _] = start_replicas();
     b.put(1);
-    let change = build_blind(&[2; 16]);
-    let first = FirstStep::describe(&change, &a.write(&change, None).unwrap()).unwrap();
-    let applied = a.clone();
+    let (first, applied) = a.start_blind(Some(&[2; 16]));
     b.merge(&applied);
     a.write(&Change::default(), None).unwrap();
     a.take_second_step(first, [&applied, &b]);
@@ -293,14 +303,11 @@ fn preface_and_pinned_token_have_fixed_bytes() {
 fn context_from_between_the_steps_of_a_write_without_token_supersedes_its_twin() {
     let [mut issuer, mut other, _] = start_replicas();
     other.put(1);
-    let change = Change { token: None, ..build_blind(&[2; 16]) };
-    let first = FirstStep::describe(&change, &issuer.write(&change, None).unwrap()).unwrap();
-    let between = issuer.clone();
+    let (first, between) = issuer.start_blind(None);
     other.merge(&between);
     issuer.take_second_step(first, [&between, &other]);
     assert_eq!(issuer.read(Conflicts::Siblings), [2]);
-    let context = Some(&between.object().context());
-    issuer.write(&Change { context, replace: false, ..build_blind(&[3; 16]) }, None).unwrap();
+    issuer.replace(&between, 3);
     assert_eq!(issuer.read(Conflicts::Siblings), [3]);
 }
 
@@ -309,16 +316,13 @@ fn context_from_between_the_steps_supersedes_the_twin_after_the_first_dot_is_gon
     for token in [None, Some(&[2; 16])] {
         let [mut issuer, mut other, mut deleter] = start_replicas();
         other.put(1);
-        let change = Change { token, ..build_blind(&[2; 16]) };
-        let first = FirstStep::describe(&change, &issuer.write(&change, None).unwrap()).unwrap();
-        let between = issuer.clone();
+        let (first, between) = issuer.start_blind(token);
         other.merge(&between);
         deleter.merge(&between);
         deleter.write(&Change::default(), None).unwrap();
         issuer.take_second_step(first, [&between, &other]);
         issuer.merge(&deleter);
-        let context = Some(&between.object().context());
-        issuer.write(&Change { context, replace: false, ..build_blind(&[3; 16]) }, None).unwrap();
+        issuer.replace(&between, 3);
         assert_eq!(issuer.read(Conflicts::Siblings), [3]);
     }
 }
@@ -363,9 +367,7 @@ fn expired_object_has_a_digest_while_it_guards_against_older_writes() {
 fn link_of_a_twin_has_fixed_bytes_and_ends_with_it() {
     let [mut issuer, mut other, _] = start_replicas();
     other.put(1);
-    let change = build_blind(&[2; 16]);
-    let first = FirstStep::describe(&change, &issuer.write(&change, None).unwrap()).unwrap();
-    let between = issuer.clone();
+    let (first, between) = issuer.start_blind(Some(&[2; 16]));
     other.merge(&between);
     issuer.take_second_step(first, [&between, &other]);
     other.merge(&issuer);

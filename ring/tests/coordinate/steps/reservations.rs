@@ -67,14 +67,8 @@ fn coordinate(
         put.on_response(NodeId(from), response, 0, &mut effects);
         effects
     };
-    let object = issuer.bytes().to_vec();
-    respond(
-        1,
-        Reply::Applied {
-            write: AppliedWrite::new(object, None, &context, hlc, 1),
-            is_stored: true,
-        },
-    );
+    let write = AppliedWrite::new(issuer.bytes().to_vec(), None, &context, hlc, 1);
+    respond(1, Reply::Applied { write, is_stored: true });
     respond
 }
 

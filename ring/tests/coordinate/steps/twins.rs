@@ -86,9 +86,7 @@ fn touch_between_the_steps_of_a_write_reaches_its_twin() {
     for token in [None, Some(&[2; 16])] {
         let [mut a, mut b, mut c] = start_replicas();
         b.put(1);
-        let change = Change { token, ..build_blind(&[2; 16]) };
-        let first = FirstStep::describe(&change, &a.write(&change, None).unwrap()).unwrap();
-        let applied = a.clone();
+        let (first, applied) = a.start_blind(token);
         b.merge(&applied);
         c.merge(&applied);
         c.touch_own(SOON);

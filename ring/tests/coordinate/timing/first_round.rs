@@ -29,8 +29,7 @@ impl Run {
     fn start_lookup(quorum: QuorumSize) -> Run {
         let mut request = build_put_request(b"v", quorum, QuorumMode::Strict);
         request.repetition = Some(Repetition::Retry);
-        let mut effects = Vec::new();
-        let put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+        let (put, effects) = start_put(request, &build_replica_set(3, 0));
         let mut run = Run { put, effects };
         assert_eq!(run.respond(1, Reply::Copy(None)), ["read 1", "read 2", "read 3"]);
         run

@@ -5,22 +5,25 @@ mod reads;
 mod second_step;
 mod split_listing;
 
-use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::causality::update::WriteKind;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
-use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ListRequest, ReplicaLookup};
+use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ReplicaLookup};
 use coronet_ring::coordinate::outcome::{ListPosition, RequestOutcome};
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
 use coronet_ring::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::rpc::listing::hash_object;
-use coronet_ring::rpc::{AppliedWrite, Call, CoordinationError, ReplicaError, Reply};
+use coronet_ring::rpc::{AppliedWrite, Call, CoordinationError, PutRequest, ReplicaError, Reply};
 use coronet_ring::{
     Actor, CausalContext, Dot, Expiry, Hlc, NodeId, Object, PartitionId, Sibling, Subpartition,
 };
 
-use crate::coordinate::world::{DEADLINE, build_get_request, build_put_request};
+use crate::coordinate::world::{
+    DEADLINE, build_get_request, build_list_request, build_put_request,
+};
+
+const BUSY: Reply = Reply::Refused(ReplicaError::Busy);
 
 fn build_replica_set(replicas: u128, fallbacks: u128) -> ReplicaSet {
     let peer = |n: u128| Peer { node: NodeId(n), rack: n as u16, alive: true };
@@ -78,18 +81,24 @@ fn build_budgets(tokens: u32) -> Budgets {
     Budgets { repair: Budget::new(0, tokens), hedge: Budget::new(0, tokens) }
 }
 
+/// Starts a write at time 0, and returns its first effects.
+fn start_put(request: PutRequest, replicas: &ReplicaSet) -> (PutCoordinator, Vec<Effect>) {
+    let mut effects = Vec::new();
+    (PutCoordinator::start(request, replicas, 0, &mut effects), effects)
+}
+
+/// Starts a strict write on `replicas` replicas without a fallback.
+fn start_strict_put(quorum: QuorumSize, replicas: u128) -> (PutCoordinator, Vec<Effect>) {
+    start_put(build_put_request(b"v", quorum, QuorumMode::Strict), &build_replica_set(replicas, 0))
+}
+
 #[test]
 fn write_that_its_coordinator_has_applied_only_needs_the_others() {
     let options = build_put_request(b"v", QuorumSize::Quorum, QuorumMode::Strict).options;
     let mut effects = Vec::new();
     let start = |replicas: &ReplicaSet, effects: &mut Vec<Effect>| {
-        PutCoordinator::start_applied(
-            options.clone(),
-            IssuerResponse { from: NodeId(1), body: build_applied(false) },
-            replicas,
-            0,
-            effects,
-        )
+        let issuer = IssuerResponse { from: NodeId(1), body: build_applied(false) };
+        PutCoordinator::start_applied(options.clone(), issuer, replicas, 0, effects)
     };
     let mut put = start(&build_replica_set(3, 0), &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![2, 3], None));
@@ -103,19 +112,14 @@ fn write_that_its_coordinator_has_applied_only_needs_the_others() {
     start(&cut_off, &mut effects);
     let hints = effects.iter().filter(|effect| matches!(effect, Effect::Hint { .. })).count();
     assert_eq!(hints, 2, "{effects:?}");
-    let in_doubt = Some(RequestOutcome::Failed(CoordinationError::InDoubt {
-        acknowledgments: 0,
-        required: 2,
-    }));
-    assert_eq!(take_sent(&mut effects).1, in_doubt);
+    let doubt = CoordinationError::InDoubt { acknowledgments: 0, required: 2 };
+    assert_eq!(take_sent(&mut effects).1, Some(RequestOutcome::Failed(doubt)));
 }
 
 #[test]
 fn put_that_awaits_all_replies_with_the_last_one_or_after_half_of_its_time() {
     for has_response in [true, false] {
-        let mut effects = Vec::new();
-        let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
-        let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+        let (mut put, mut effects) = start_strict_put(QuorumSize::Count(2), 3);
         put.await_all_replicas(0);
         put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
         put.on_response(NodeId(2), Reply::Stored, 2, &mut effects);
@@ -133,9 +137,7 @@ fn put_that_awaits_all_replies_with_the_last_one_or_after_half_of_its_time() {
 
 #[test]
 fn put_replies_at_w_and_late_replicas_get_hints() {
-    let mut effects = Vec::new();
-    let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+    let (mut put, mut effects) = start_strict_put(QuorumSize::Count(2), 3);
     assert_eq!(take_sent(&mut effects), (vec![1], None), "one replica applies the write");
     put.on_response(NodeId(1), build_applied(false), 1, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![2, 3], None), "the others merge it at once");
@@ -157,9 +159,7 @@ fn put_replies_at_w_and_late_replicas_get_hints() {
 
 #[test]
 fn put_is_in_doubt_at_its_deadline() {
-    let mut effects = Vec::new();
-    let request = build_put_request(b"v", QuorumSize::All, QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+    let (mut put, mut effects) = start_strict_put(QuorumSize::All, 3);
     put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
     put.tick(DEADLINE, &mut effects);
     let doubt = CoordinationError::InDoubt { acknowledgments: 1, required: 3 };
@@ -170,10 +170,9 @@ fn put_is_in_doubt_at_its_deadline() {
 #[test]
 fn put_is_in_doubt_if_replicas_fail_while_the_apply_is_pending() {
     for token in [None, Some([7; 16])] {
-        let mut effects = Vec::new();
         let mut request = build_put_request(b"v", QuorumSize::All, QuorumMode::Strict);
         request.write.token = token;
-        let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+        let (mut put, mut effects) = start_put(request, &build_replica_set(3, 0));
         put.on_failed(NodeId(2), 1, &mut effects);
         let doubt = CoordinationError::InDoubt { acknowledgments: 0, required: 3 };
         assert_eq!(take_sent(&mut effects).1, Some(RequestOutcome::Failed(doubt)));
@@ -185,11 +184,10 @@ fn put_is_in_doubt_if_replicas_fail_while_the_apply_is_pending() {
 #[test]
 fn apply_timeout_retries_only_a_write_with_a_token() {
     for token in [None, Some([1; 16])] {
-        let mut effects = Vec::new();
         let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
         request.write.token = token;
         request.options.apply_timeout = 100;
-        let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+        let (mut put, mut effects) = start_put(request, &build_replica_set(3, 0));
         take_sent(&mut effects);
         put.tick(100, &mut effects);
         let (sent, reply) = take_sent(&mut effects);
@@ -215,12 +213,10 @@ fn apply_timeout_retries_only_a_write_with_a_token() {
 
 #[test]
 fn refused_apply_moves_to_the_next_replica_until_too_few_are_left() {
-    let mut effects = Vec::new();
-    let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
-    put.on_response(NodeId(1), Reply::Refused(ReplicaError::Busy), 1, &mut effects);
+    let (mut put, mut effects) = start_strict_put(QuorumSize::Count(2), 3);
+    put.on_response(NodeId(1), BUSY, 1, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1, 2], None));
-    put.on_response(NodeId(2), Reply::Refused(ReplicaError::Busy), 1, &mut effects);
+    put.on_response(NodeId(2), BUSY, 1, &mut effects);
     let busy = CoordinationError::Refused(ReplicaError::Busy);
     assert_eq!(take_sent(&mut effects).1, Some(RequestOutcome::Failed(busy)), "not applied");
 }
@@ -229,13 +225,11 @@ fn refused_apply_moves_to_the_next_replica_until_too_few_are_left() {
 fn busy_first_replica_gets_the_object_if_the_quorum_needs_it() {
     let mut replicas = build_replica_set(3, 0);
     replicas.replicas[2].alive = false;
-    let mut effects = Vec::new();
     let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Sloppy);
-    let mut put = PutCoordinator::start(request, &replicas, 0, &mut effects);
-    let busy = || Reply::Refused(ReplicaError::Busy);
-    put.on_response(NodeId(1), busy(), 1, &mut effects);
+    let (mut put, mut effects) = start_put(request, &replicas);
+    put.on_response(NodeId(1), BUSY, 1, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1, 2], None));
-    put.clone().on_response(NodeId(2), busy(), 2, &mut effects);
+    put.clone().on_response(NodeId(2), BUSY, 2, &mut effects);
     let refusal = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
     assert_eq!(take_sent(&mut effects), (vec![], Some(refusal)), "both are busy");
     put.on_response(NodeId(2), build_applied(true), 2, &mut effects);
@@ -249,31 +243,27 @@ fn busy_first_replica_gets_the_object_if_the_quorum_needs_it() {
 fn busy_first_replica_gets_the_object_if_the_quorum_needs_its_rack() {
     let mut replicas = build_replica_set(3, 0);
     replicas.replicas[2].rack = replicas.replicas[1].rack;
-    let mut effects = Vec::new();
     let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
     request.options.min_racks = 2;
-    let mut put = PutCoordinator::start(request, &replicas, 0, &mut effects);
-    put.on_response(NodeId(1), Reply::Refused(ReplicaError::Busy), 1, &mut effects);
+    let (mut put, mut effects) = start_put(request, &replicas);
+    put.on_response(NodeId(1), BUSY, 1, &mut effects);
     put.on_response(NodeId(2), build_applied(true), 2, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1, 2, 1, 3], None));
 }
 
 #[test]
 fn busy_replicas_get_the_object_again_while_the_quorum_needs_them() {
-    let mut effects = Vec::new();
-    let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+    let (mut put, mut effects) = start_strict_put(QuorumSize::Count(2), 3);
     put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
     take_sent(&mut effects);
-    let busy = || Reply::Refused(ReplicaError::Busy);
-    put.on_response(NodeId(2), busy(), 1, &mut effects);
-    put.on_response(NodeId(3), busy(), 1, &mut effects);
+    put.on_response(NodeId(2), BUSY, 1, &mut effects);
+    put.on_response(NodeId(3), BUSY, 1, &mut effects);
     assert!(effects.is_empty(), "{effects:?}");
     let retry_at = put.next_tick().unwrap();
     assert!(retry_at < DEADLINE);
     put.tick(retry_at, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![2, 3], None));
-    put.on_response(NodeId(3), busy(), retry_at, &mut effects);
+    put.on_response(NodeId(3), BUSY, retry_at, &mut effects);
     put.on_response(NodeId(2), Reply::Stored, retry_at, &mut effects);
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Written { .. })), "{reply:?}");
@@ -284,14 +274,11 @@ fn busy_replicas_get_the_object_again_while_the_quorum_needs_them() {
 
 #[test]
 fn busy_replica_is_retried_with_doubling_backoff() {
-    let mut effects = Vec::new();
-    let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &build_replica_set(2, 0), 0, &mut effects);
+    let (mut put, mut effects) = start_strict_put(QuorumSize::Count(2), 2);
     put.on_response(NodeId(1), build_applied(true), 0, &mut effects);
     let mut now = 0;
     for delay in [10_000, 20_000, 40_000] {
-        let busy = Reply::Refused(ReplicaError::Busy);
-        put.on_response(NodeId(2), busy, now, &mut effects);
+        put.on_response(NodeId(2), BUSY, now, &mut effects);
         now += delay;
         assert_eq!(put.next_tick(), Some(now));
         put.tick(now, &mut effects);
@@ -300,14 +287,13 @@ fn busy_replica_is_retried_with_doubling_backoff() {
 
 #[test]
 fn late_responses_are_awaited_for_two_seconds() {
-    let mut effects = Vec::new();
     let mut budgets = build_budgets(5);
     let quorum = QuorumSize::Count(2);
     let mode = QuorumMode::Strict;
     let minute = 60_000_000;
     let mut request = build_put_request(b"v", quorum, mode);
     request.options.deadline = minute;
-    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+    let (mut put, mut effects) = start_put(request, &build_replica_set(3, 0));
     put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
     assert_eq!(put.next_tick(), Some(minute));
     put.on_response(NodeId(2), Reply::Stored, 5, &mut effects);
@@ -332,9 +318,8 @@ fn late_responses_are_awaited_for_two_seconds() {
 
 #[test]
 fn fallback_replaces_a_replica_that_fails_during_a_write() {
-    let mut effects = Vec::new();
     let request = build_put_request(b"v", QuorumSize::All, QuorumMode::Sloppy);
-    let mut put = PutCoordinator::start(request, &build_replica_set(3, 1), 0, &mut effects);
+    let (mut put, mut effects) = start_put(request, &build_replica_set(3, 1));
     put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
     take_sent(&mut effects);
     put.on_failed(NodeId(3), 1, &mut effects);
@@ -353,7 +338,6 @@ fn fallback_replaces_a_replica_that_fails_during_a_write() {
 
 #[test]
 fn mutation_fails_over_as_a_retry_and_falls_back_from_delta_to_object() {
-    let mut effects = Vec::new();
     let take_request = |effects: &mut Vec<Effect>| match effects.pop() {
         Some(Effect::Send { request, .. }) => request,
         other => panic!("{other:?}"),
@@ -361,7 +345,7 @@ fn mutation_fails_over_as_a_retry_and_falls_back_from_delta_to_object() {
     let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
     request.write.kind = WriteKind::Mutation;
     request.write.token = Some([1; 16]);
-    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+    let (mut put, mut effects) = start_put(request, &build_replica_set(3, 0));
     put.on_failed(NodeId(1), 1, &mut effects);
     let Call::Apply { write, .. } = take_request(&mut effects) else { panic!() };
     assert_eq!(write.kind, WriteKind::RetriedMutation);
@@ -377,12 +361,11 @@ fn mutation_fails_over_as_a_retry_and_falls_back_from_delta_to_object() {
 
 #[test]
 fn mutation_waits_for_its_slow_replica_if_another_has_no_receipt() {
-    let mut effects = Vec::new();
     let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
     request.write.kind = WriteKind::Mutation;
     request.write.token = Some([1; 16]);
     let now = request.options.apply_timeout;
-    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+    let (mut put, mut effects) = start_put(request, &build_replica_set(3, 0));
     put.tick(now, &mut effects);
     put.on_response(NodeId(2), Reply::Refused(ReplicaError::TooOld), now, &mut effects);
     put.on_response(NodeId(1), build_applied(true), now, &mut effects);
@@ -394,11 +377,10 @@ fn mutation_waits_for_its_slow_replica_if_another_has_no_receipt() {
 fn write_that_is_too_old_for_its_failover_has_the_outcome_of_its_slow_replica() {
     let too_old = || Reply::Refused(ReplicaError::TooOld);
     let finish = |slow: Option<Reply>| {
-        let mut effects = Vec::new();
         let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
         request.write.token = Some([1; 16]);
         let now = request.options.apply_timeout;
-        let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+        let (mut put, mut effects) = start_put(request, &build_replica_set(3, 0));
         put.tick(now, &mut effects);
         put.on_response(NodeId(2), too_old(), now, &mut effects);
         if let Some(response) = slow {

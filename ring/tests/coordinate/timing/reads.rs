@@ -3,6 +3,16 @@
 use super::*;
 use coronet_ring::rpc::listing::{Chunk, PartitionKeys};
 
+/// Starts a read at time 0 on the first of three replicas.
+fn start_with_copy(
+    request: GetRequest,
+    own: Option<Vec<u8>>,
+    budgets: &mut Budgets,
+    effects: &mut Vec<Effect>,
+) -> GetCoordinator {
+    GetCoordinator::start_with_copy(request, &build_replica_set(3, 0), own, 0, budgets, effects)
+}
+
 #[test]
 fn own_copy_counts_toward_r() {
     let mut effects = Vec::new();
@@ -10,14 +20,7 @@ fn own_copy_counts_toward_r() {
     let own = Some(encode_object(1));
     let other = hash_object(&encode_object(1));
     let request = build_get_request(QuorumSize::Quorum, QuorumMode::Strict);
-    let mut get = GetCoordinator::start_with_copy(
-        request,
-        &build_replica_set(3, 0),
-        own.clone(),
-        0,
-        &mut budgets,
-        &mut effects,
-    );
+    let mut get = start_with_copy(request, own.clone(), &mut budgets, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![2], None));
     get.on_response(NodeId(2), Reply::Digest(other), 1, &mut budgets, &mut effects);
     assert!(matches!(take_sent(&mut effects).1, Some(RequestOutcome::Read { .. })));
@@ -44,13 +47,8 @@ fn slow_read_is_hedged_once_within_the_budget() {
         let sent = take_sent(&mut effects).0;
         assert_eq!(sent, if tokens > 0 { vec![3] } else { vec![] });
         get.on_response(NodeId(2), Reply::Copy(None), 3, &mut budgets, &mut effects);
-        get.on_response(
-            NodeId(3),
-            Reply::Copy(Some(encode_object(1))),
-            3,
-            &mut budgets,
-            &mut effects,
-        );
+        let copy = Reply::Copy(Some(encode_object(1)));
+        get.on_response(NodeId(3), copy, 3, &mut budgets, &mut effects);
         let (_, reply) = take_sent(&mut effects);
         let hedged = matches!(reply, Some(RequestOutcome::Read { acks, .. }) if acks.hedged);
         assert_eq!(hedged, tokens > 0);
@@ -68,15 +66,8 @@ fn hedge_and_failover_fetch_no_second_long_copy() {
         let mut own = Vec::new();
         object.encode(&mut own).unwrap();
         let request = build_get_request(QuorumSize::Quorum, QuorumMode::Strict);
-        let (at, replicas) = (request.failover_at, build_replica_set(3, 0));
-        let mut get = GetCoordinator::start_with_copy(
-            request,
-            &replicas,
-            Some(own),
-            0,
-            &mut budgets,
-            &mut effects,
-        );
+        let at = request.failover_at;
+        let mut get = start_with_copy(request, Some(own), &mut budgets, &mut effects);
         effects.clear();
         get.tick(at, &mut budgets, &mut effects);
         let request = Call::Read { max_inline_bytes: if is_whole { u32::MAX } else { 512 } };
@@ -145,15 +136,7 @@ impl ReplicaLookup for OnePartition {
 #[test]
 fn listing_of_a_stuck_replica_continues_with_the_others() {
     let mut effects = Vec::new();
-    let request = ListRequest {
-        prefix: Vec::new(),
-        from: ListPosition::default(),
-        limit: 10,
-        quorum: QuorumSize::Count(2),
-        conflicts: Conflicts::Siblings,
-        wall_millis: 0,
-        deadline: DEADLINE,
-    };
+    let request = build_list_request(b"", ListPosition::default(), 10, QuorumSize::Count(2));
     let mut list = ListCoordinator::start(request, &OnePartition, 0, &mut effects);
     assert_eq!(take_sent(&mut effects).0, [1, 2]);
     let failover_at = list.next_tick().unwrap();
@@ -180,8 +163,7 @@ fn read_that_all_replicas_refuse_as_busy_is_busy() {
     let request = build_get_request(QuorumSize::Count(1), QuorumMode::Strict);
     let mut get = GetCoordinator::start(request, &build_replica_set(2, 0), &mut effects);
     for node in [1, 2] {
-        let busy = Reply::Refused(ReplicaError::Busy);
-        get.on_response(NodeId(node), busy, 1, &mut budgets, &mut effects);
+        get.on_response(NodeId(node), BUSY, 1, &mut budgets, &mut effects);
     }
     let busy = CoordinationError::Refused(ReplicaError::Busy);
     assert_eq!(take_sent(&mut effects).1, Some(RequestOutcome::Failed(busy)));
@@ -197,15 +179,14 @@ fn monotonic_read_whose_write_back_is_refused_twice_as_busy_is_busy() {
     let copy = Reply::Copy(Some(encode_object(1)));
     get.on_response(NodeId(1), copy, 1, &mut budgets, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1, 2], None));
-    let busy = Reply::Refused(ReplicaError::Busy);
-    get.on_response(NodeId(2), busy.clone(), 2, &mut budgets, &mut effects);
+    get.on_response(NodeId(2), BUSY, 2, &mut budgets, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![], None));
     let now = 10_002;
     get.tick(now, &mut budgets, &mut effects);
     assert!(matches!(effects[0], Effect::Send { request: Call::Merge { .. }, .. }));
     get.clone().on_response(NodeId(2), Reply::Stored, now, &mut budgets, &mut effects);
     assert!(!matches!(take_sent(&mut effects).1, None | Some(RequestOutcome::Failed(_))));
-    get.on_response(NodeId(2), busy, now, &mut budgets, &mut effects);
+    get.on_response(NodeId(2), BUSY, now, &mut budgets, &mut effects);
     let busy = CoordinationError::Refused(ReplicaError::Busy);
     assert_eq!(take_sent(&mut effects).1, Some(RequestOutcome::Failed(busy)));
 }
@@ -250,11 +231,8 @@ fn empty_fallback_does_not_count_while_a_replica_can_respond() {
     let mut budgets = build_budgets(5);
     let mut replicas = build_replica_set(3, 1);
     replicas.replicas[0].alive = false;
-    let mut get = GetCoordinator::start(
-        build_get_request(QuorumSize::Count(1), QuorumMode::Sloppy),
-        &replicas,
-        &mut effects,
-    );
+    let request = build_get_request(QuorumSize::Count(1), QuorumMode::Sloppy);
+    let mut get = GetCoordinator::start(request, &replicas, &mut effects);
     assert_eq!(take_sent(&mut effects).0, [2, 4], "also the fallback of the unreachable replica");
     get.on_response(NodeId(4), Reply::Copy(None), 1, &mut budgets, &mut effects);
     assert_eq!(take_sent(&mut effects).1, None);

@@ -7,7 +7,6 @@ use coronet_ring::rpc::{AppliedWrite, Note, Reply, WriteResult};
 use super::*;
 
 const APPLY_TIMEOUT: u64 = DEADLINE / 4;
-const BUSY: Reply = Reply::Refused(ReplicaError::Busy);
 
 fn build_step(is_second_step: bool) -> Reply {
     let change =

@@ -33,15 +33,7 @@ fn find_keys(half: usize, count: usize) -> Vec<Vec<u8>> {
 }
 
 fn start_listing(limit: u32, effects: &mut Vec<Effect>) -> ListCoordinator {
-    let request = ListRequest {
-        prefix: Vec::new(),
-        from: ListPosition::default(),
-        limit,
-        quorum: QuorumSize::Quorum,
-        conflicts: Conflicts::Siblings,
-        wall_millis: 0,
-        deadline: DEADLINE,
-    };
+    let request = build_list_request(b"", ListPosition::default(), limit, QuorumSize::Quorum);
     ListCoordinator::start(request, &TwoHalves, 0, effects)
 }
 

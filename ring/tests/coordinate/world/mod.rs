@@ -45,6 +45,7 @@ enum Coordinator {
     List(ListCoordinator),
 }
 
+#[derive(Clone)]
 enum Message {
     Request(NodeId, Call),
     Response(NodeId, Reply),
@@ -117,15 +118,7 @@ impl World {
         limit: u32,
         quorum: QuorumSize,
     ) -> RequestOutcome {
-        let request = ListRequest {
-            prefix: b"k".to_vec(),
-            from,
-            limit,
-            quorum,
-            conflicts: Conflicts::Siblings,
-            wall_millis: 0,
-            deadline: DEADLINE,
-        };
+        let request = build_list_request(b"k", from, limit, quorum);
         let mut effects = Vec::new();
         let list = ListCoordinator::start(request, &*self, 0, &mut effects);
         self.run_coordinator(b"", Coordinator::List(list), effects)
@@ -225,13 +218,7 @@ impl World {
             return;
         }
         if self.rng.is_hit(self.network.duplicate_percent) {
-            let copy = match &message {
-                Message::Request(to, request) => Message::Request(*to, request.clone()),
-                Message::Response(from, response) => Message::Response(*from, response.clone()),
-                Message::Failure(node) => Message::Failure(*node),
-                Message::Repair(to, object) => Message::Repair(*to, object.clone()),
-            };
-            queue.push(copy);
+            queue.push(message.clone());
         }
         queue.push(message);
     }
@@ -284,15 +271,10 @@ impl ReplicaLookup for World {
     }
 }
 
-pub fn build_write(value: &[u8]) -> ClientWrite {
-    let value = Some(value.to_vec());
-    ClientWrite { value, ..ClientWrite::default() }
-}
-
 pub fn build_put_request(value: &[u8], quorum: QuorumSize, mode: QuorumMode) -> PutRequest {
     PutRequest {
         repetition: None,
-        write: build_write(value),
+        write: ClientWrite { value: Some(value.to_vec()), ..ClientWrite::default() },
         options: PutOptions {
             quorum,
             min_racks: 0,
@@ -313,6 +295,16 @@ pub fn build_get_request(quorum: QuorumSize, mode: QuorumMode) -> GetRequest {
         hedge_at: DEADLINE / 4,
         failover_at: DEADLINE / 2,
     }
+}
+
+pub fn build_list_request(
+    prefix: &[u8],
+    from: ListPosition,
+    limit: u32,
+    quorum: QuorumSize,
+) -> ListRequest {
+    let (prefix, conflicts) = (prefix.to_vec(), Conflicts::Siblings);
+    ListRequest { prefix, from, limit, quorum, conflicts, wall_millis: 0, deadline: DEADLINE }
 }
 
 /// The values of a read, sorted.

@@ -85,19 +85,8 @@ impl Node {
         self.store_hint(key, hint_for);
         let mut context = Vec::new();
         applied.context.encode(hash, SECRET, &mut context).unwrap();
-        vec![
-            Reply::Applied {
-                write: AppliedWrite::new(
-                    object,
-                    None,
-                    &context,
-                    applied.hlc,
-                    applied.siblings as u16,
-                ),
-                is_stored: false,
-            },
-            Reply::Stored,
-        ]
+        let write = AppliedWrite::new(object, None, &context, applied.hlc, applied.siblings as u16);
+        vec![Reply::Applied { write, is_stored: false }, Reply::Stored]
     }
 
     fn store_hint(&mut self, key: &[u8], hint_for: Option<NodeId>) {

@@ -11,12 +11,12 @@ use coronet_net::client::blocking::Client;
 use coronet_net::{Mutation, QuorumMode};
 
 use super::{
-    Contents, SAMPLE_KEYS, assert_same_contents, connect, read_contents, read_samples, run_json,
-    wait_for_tables, with_all_replicas, write_samples,
+    Contents, SAMPLE_KEYS, assert_same_contents, connect, read_contents, read_samples,
+    start_with_repository, wait_for_tables, with_all_replicas, write_samples,
 };
 use crate::cluster::{Cluster, wait_until};
 use crate::support::Server;
-use crate::{expect_failure, run_line, start_node};
+use crate::{expect_failure, run_json, run_line, start_node};
 
 /// A thread that writes the keys `PREFIX0`, `PREFIX1` and so on; each value equals its key.
 struct Load {
@@ -105,8 +105,7 @@ fn backup_without_a_node_needs_consent_and_has_the_writes_on_fallbacks() {
     for key in (0..30).map(|number| number.to_string().into_bytes()) {
         wait_until("a fallback serves", || client.put_with(&key, &key, &sloppy).is_ok());
     }
-    let (scratch, target) = start_node();
-    let repository = format!("{}/repository", scratch.path().display());
+    let (_scratch, target, repository) = start_with_repository(&[]);
     expect_failure(addr, &format!("backup create {repository}"), 5, "--allow-missing 1");
     run_line(addr, &format!("backup create {repository} --allow-missing 1"));
     assert!(run_line(addr, &format!("backup ls {repository}")).contains("1 of 2"));
@@ -119,11 +118,9 @@ fn backup_without_a_node_needs_consent_and_has_the_writes_on_fallbacks() {
 
 #[test]
 fn restore_into_the_source_replaces_values_only_with_overwrite_and_consent() {
-    let scratch = tempfile::tempdir().unwrap();
-    let repository = format!("{}/repository", scratch.path().display());
     // Tombstones stay, however long the test takes.
     let settings = [("CORONET_CLUSTER_REPAIR_INTERVAL", "1h")];
-    let node = Server::start_with(&scratch.path().join("data"), &settings);
+    let (_scratch, node, repository) = start_with_repository(&settings);
     let addr = &node.addr;
     let client = connect(addr);
     write_samples(&client);
@@ -138,10 +135,8 @@ fn restore_into_the_source_replaces_values_only_with_overwrite_and_consent() {
         expect_failure(addr, &format!("restore {repository} --overwrite"), 2, "--yes");
         assert_eq!(run_json(addr, &format!("restore {repository} --keep-existing"))["kept"], 3);
         assert_same_contents(&read_samples(addr), &changed);
-        assert_eq!(
-            run_json(addr, &format!("restore {repository} --overwrite --yes"))["restored"],
-            3
-        );
+        let counts = run_json(addr, &format!("restore {repository} --overwrite --yes"));
+        assert_eq!(counts["restored"], 3);
         assert_same_contents(&read_samples(addr), &saved);
     }
     assert_eq!(client.stats().unwrap().get("node.incarnation_renewals"), Some(0));
@@ -182,8 +177,7 @@ fn has_ttl(client: &Client) -> bool {
 
 #[test]
 fn other_cluster_retains_its_settings_and_limits_and_cannot_displace_backups() {
-    let (scratch, source) = start_node();
-    let repository = format!("{}/repository", scratch.path().display());
+    let (scratch, source, repository) = start_with_repository(&[]);
     let client = connect(&source.addr);
     client.alter_keyspace("default", &[("ttl", "7d")]).unwrap();
     client.put(b"at-limit", &vec![1; 1 << 20]).unwrap();

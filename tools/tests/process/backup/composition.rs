@@ -4,10 +4,9 @@ use coronet_net::client::FeedStart;
 use coronet_net::client::blocking::Client;
 use coronet_net::{ErrorCode, Mutation, MutationOp};
 
-use super::{connect, read_contents, run_json, start_line};
+use super::{connect, read_contents, start_line, start_with_repository};
 use crate::cluster::{Cluster, wait_until, with_all_replicas};
-use crate::support::{Server, run_coronet};
-use crate::{expect_failure, run_line};
+use crate::{expect_failure, run_json, run_line, wait_for_stdout, wait_for_success};
 
 /// Tombstones are collected within seconds.
 const SETTINGS: &[(&str, &str)] =
@@ -54,9 +53,7 @@ fn region_that_is_filled_from_an_old_backup_equals_its_partner() {
     let fill = format!("restore {repository} --from-region east");
     expect_failure(west, &fill, 2, "region add");
     for (home, name, other) in [(east, "west", west), (west, "east", east)] {
-        wait_until("the region is added", || {
-            run_coronet(home, &["region", "add", name, other, "--yes"]).status.success()
-        });
+        wait_for_success("the region is added", home, &format!("region add {name} {other} --yes"));
     }
     expect_failure(west, &format!("restore {repository}"), 5, "--from-region east");
     let counts = run_json(west, &fill);
@@ -64,10 +61,7 @@ fn region_that_is_filled_from_an_old_backup_equals_its_partner() {
     assert_eq!(read_contents(west, "default", ""), read_contents(east, "default", "same/"));
     let _relays = [east, west].map(|addr| start_line(addr, "region relay"));
     for addr in [east, west] {
-        wait_until("the relay has caught up", || {
-            String::from_utf8_lossy(&run_coronet(addr, &["region", "status"]).stdout)
-                .contains("have arrived")
-        });
+        wait_for_stdout("the relay has caught up", addr, "region status", "have arrived");
         assert_eq!(read_contents(addr, "default", ""), expected);
     }
 
@@ -88,9 +82,7 @@ fn restored_copy_is_paired_with_its_source_only_on_request() {
     for (home, other) in [(east, west), (west, east)] {
         expect_failure(home, &format!("region add other {other} --yes"), 2, "--from-region");
     }
-    wait_until("the region is added", || {
-        run_coronet(east, &["region", "add", "west", west, "--merge", "--yes"]).status.success()
-    });
+    wait_for_success("the region is added", east, &format!("region add west {west} --merge --yes"));
 }
 
 #[test]
@@ -111,9 +103,7 @@ fn one_common_key_behind_a_thousand_others_is_found() {
 
 #[test]
 fn restored_value_is_the_newest_change_in_the_feed() {
-    let scratch = tempfile::tempdir().unwrap();
-    let repository = format!("{}/repository", scratch.path().display());
-    let node = Server::start_with(&scratch.path().join("data"), SETTINGS);
+    let (_scratch, node, repository) = start_with_repository(SETTINGS);
     run_line(&node.addr, "keyspace create prices --lww --feed 16MiB");
     let client = connect(&node.addr).keyspace("prices");
     let keys = ["changed", "deleted", "collected"].map(str::as_bytes);
@@ -167,8 +157,7 @@ fn dropped_keyspace_is_restored_under_its_name_without_later_keys() {
         run_line(addr, "keyspace drop carts --yes");
         if is_drop_missed {
             assert!(client.create_keyspace("carts", &[("reuse_name", "yes")]).is_err());
-            cluster.restart_node(1);
-            cluster.wait_until_connected(1);
+            cluster.restart_and_connect(1);
         }
         run_line(addr, &format!("restore {repository}"));
         assert_eq!(read_contents(addr, "carts", ""), saved);

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
 use super::{
     assert_same_contents, connect, read_catalog, read_contents, read_samples, read_sealed,
-    run_json, wait_for_tables, write_catalog, write_samples, write_sealed,
+    start_with_repository, wait_for_tables, write_catalog, write_samples, write_sealed,
 };
-use crate::cluster::{Cluster, wait_until};
+use crate::cluster::Cluster;
+use crate::files::{find_files, flip_bit};
 use crate::support::{Random, Server, run_coronet};
-use crate::{expect_failure, expect_warning, run_line, start_node};
+use crate::{expect_failure, expect_warning, run_json, run_line, start_node, wait_for_success};
 
 const SETTINGS: &[(&str, &str)] =
     &[("CORONET_MEMORY_MEMTABLE", "1 MiB"), ("CORONET_PARTITIONS", "16")];
@@ -27,21 +27,10 @@ fn fill_node(addr: &str) {
     run_line(addr, "put sample/last the-last-write");
 }
 
-/// Returns a directory with `data`, its node, and the path for a repository.
 fn start_filled_node() -> (TempDir, Server, String) {
-    let scratch = tempfile::tempdir().unwrap();
-    let node = Server::start_with(&scratch.path().join("data"), SETTINGS);
+    let (scratch, node, repository) = start_with_repository(SETTINGS);
     fill_node(&node.addr);
-    let repository = format!("{}/repository", scratch.path().display());
     (scratch, node, repository)
-}
-
-fn list_files(dir: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<_> =
-        paths.flat_map(|path| if path.is_dir() { list_files(&path) } else { vec![path] }).collect();
-    files.sort();
-    files
 }
 
 fn to_name(path: &Path) -> &str {
@@ -59,19 +48,7 @@ fn find_text(dir: &Path, suffix: &str, text: &str) -> (PathBuf, u64) {
         let at = memchr::memmem::find(&fs::read(&path).unwrap(), text.as_bytes())?;
         Some((path, at as u64))
     };
-    list_files(dir)
-        .into_iter()
-        .filter(|path| to_name(path).ends_with(suffix))
-        .find_map(find)
-        .unwrap()
-}
-
-fn flip_bit(path: &Path, offset: u64, bit: u64) {
-    let file = fs::File::options().read(true).write(true).open(path).unwrap();
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).unwrap();
-    file.write_all_at(&[byte[0] ^ (1 << bit)], offset).unwrap();
-    file.sync_all().unwrap();
+    find_files(dir, suffix).into_iter().find_map(find).unwrap()
 }
 
 /// Flips `flips` bits in each kind of file, one at a time.
@@ -81,7 +58,7 @@ fn check_flipped_bits(seed: u64, flips: usize) {
     fill_node(addr);
     let saved = read_samples(addr);
     let (scratch, target) = start_node();
-    let mut files = list_files(&cluster.data_dir(0));
+    let mut files = find_files(&cluster.data_dir(0), "");
     // Spare segments have only zeros.
     files.retain(|path| fs::read(path).unwrap().iter().any(|byte| *byte != 0));
     let kinds: BTreeSet<_> = files.iter().map(|path| to_kind(path)).collect();
@@ -153,9 +130,7 @@ fn backup_succeeds_again_once_the_loss_of_a_block_is_accepted() {
         expect_failure(addr, "scrub --rate 1GiB/s --now --wait", 8, "");
         run_line(addr, "accept-loss --yes");
         run_line(addr, "scrub --rate 0");
-        wait_until("the node is rebuilt", || {
-            run_coronet(addr, &create.split(' ').collect::<Vec<_>>()).status.success()
-        });
+        wait_for_success("the node is rebuilt", addr, &create);
         run_line(addr, &format!("restore {repository} --only default --into {kind}"));
         assert_same_contents(&read_contents(addr, kind, ""), &read_samples(addr));
     }
@@ -167,17 +142,14 @@ fn damaged_replica_is_left_out_on_request_or_rebuilt_by_the_scrub() {
     let addr = &cluster.addresses()[0];
     fill_node(addr);
     let saved = read_samples(addr);
-    let (scratch, target) = start_node();
-    let repository = format!("{}/repository", scratch.path().display());
+    let (_scratch, target, repository) = start_with_repository(&[]);
     let (blobs, offset) = find_text(&cluster.data_dir(0), "blob", "sample/21");
     flip_bit(&blobs, offset + 1000, 0);
     let create = format!("backup create {repository}");
     expect_failure(addr, &create, 8, &format!("coronet --addr {addr} scrub"));
     expect_warning(addr, &format!("{create} partial --allow-missing 1"), to_name(&blobs));
     run_coronet(addr, &["scrub", "--rate", "1GiB/s", "--now", "--wait"]);
-    wait_until("the node is rebuilt", || {
-        run_coronet(addr, &["backup", "create", &repository, "whole"]).status.success()
-    });
+    wait_for_success("the node is rebuilt", addr, &format!("{create} whole"));
     for name in ["partial", "whole"] {
         let line = format!("restore {repository} {name} --only default --into {name}");
         run_line(&target.addr, &line);

@@ -11,18 +11,19 @@ mod s3_server;
 mod surroundings;
 
 use std::collections::BTreeMap;
-use std::process::{Child, Command};
+use std::process::Child;
 use std::time::Duration;
 
 use coronet_net::client::{Client, ListOptions, blocking};
 use coronet_net::codec::{GetReply, Request};
 use coronet_net::{Mutation, MutationOp};
 use coronet_ring::{Expiry, Hlc};
+use tempfile::TempDir;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::cluster::{wait_until, with_all_replicas};
-use crate::support::{Random, build_command};
-use crate::{run_line, split_words};
+use crate::support::{Random, Server, build_command};
+use crate::{split_words, start_node_with};
 
 /// Keys that [`write_samples`] leaves with a value.
 const SAMPLE_KEYS: usize = 54;
@@ -49,6 +50,13 @@ impl Drop for Background {
 
 fn start_line(addr: &str, line: &str) -> Background {
     Background(build_command(addr, &split_words(line)).spawn().unwrap())
+}
+
+/// Returns a directory with `data`, its node, and the path for a repository.
+fn start_with_repository(settings: &[(&str, &str)]) -> (TempDir, Server, String) {
+    let (scratch, node) = start_node_with(settings);
+    let repository = format!("{}/repository", scratch.path().display());
+    (scratch, node, repository)
 }
 
 fn connect(addr: &str) -> blocking::Client {
@@ -123,10 +131,6 @@ fn assert_same_contents(found: &Contents, expected: &Contents) {
     }
 }
 
-fn run_json(addr: &str, line: &str) -> serde_json::Value {
-    serde_json::from_str(&run_line(addr, &format!("{line} --json"))).unwrap()
-}
-
 /// The content of a file in a repository without encryption.
 fn read_sealed(repository: &str, path: &str) -> Vec<u8> {
     let mut bytes = std::fs::read(format!("{repository}/{path}")).unwrap();
@@ -145,13 +149,4 @@ fn read_catalog(repository: &str, name: &str) -> serde_json::Value {
 
 fn write_catalog(repository: &str, name: &str, catalog: &serde_json::Value) {
     write_sealed(repository, &format!("backups/{name}"), serde_json::to_vec(catalog).unwrap());
-}
-
-/// Checks the exit code of a command and a part of its message. Returns its standard output.
-#[track_caller]
-fn expect_exit(command: &mut Command, code: i32, message: &str) -> String {
-    let output = command.output().unwrap();
-    let has_message = String::from_utf8_lossy(&output.stderr).contains(message);
-    assert!(output.status.code() == Some(code) && has_message, "{command:?}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
 }

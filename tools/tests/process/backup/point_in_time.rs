@@ -8,9 +8,12 @@ use coronet_backup::{Location, Repository};
 use coronet_net::Mutation;
 use object_store::local::LocalFileSystem;
 
-use super::{Contents, assert_same_contents, connect, read_samples, start_line, write_samples};
+use super::{
+    Contents, assert_same_contents, connect, read_samples, start_line, start_with_repository,
+    write_samples,
+};
 use crate::cluster::wait_until;
-use crate::{expect_failure, expect_warning, run_line, start_node};
+use crate::{expect_failure, expect_warning, run_line};
 
 const FUTURE_MICROS: u64 = 1 << 52;
 
@@ -49,9 +52,8 @@ fn mark_time(addr: &str) -> (String, Contents) {
 #[test]
 #[ignore = "waits for timers of real nodes"]
 fn each_time_is_restored_across_a_killed_follower_and_a_new_backup() {
-    let (scratch, node) = start_node();
+    let (_scratch, node, repository) = start_with_repository(&[]);
     let addr = &node.addr;
-    let repository = format!("{}/repository", scratch.path().display());
     let client = connect(addr);
     write_samples(&client);
     client.alter_keyspace("default", &[("feed", "64MiB")]).unwrap();
@@ -86,12 +88,8 @@ fn each_time_is_restored_across_a_killed_follower_and_a_new_backup() {
         expect_warning(addr, &format!("restore {repository} {options}"), "count twice");
         assert_same_contents(&super::read_contents(addr, &format!("at{number}"), ""), expected);
     }
-    expect_failure(
-        addr,
-        &format!("restore {repository} --until 9000-01-01T00:00:00Z"),
-        8,
-        "ends at",
-    );
+    let too_late = format!("restore {repository} --until 9000-01-01T00:00:00Z");
+    expect_failure(addr, &too_late, 8, "ends at");
     // What a follower and a backup leave if they are killed while they write.
     let list_dir = |name: &str| std::fs::read_dir(format!("{repository}/{name}")).unwrap();
     let dirs = list_dir("logs").chain(list_dir("chunks").take(1));

@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{SAMPLE_KEYS, connect, run_json, start_line, wait_for_tables, write_samples};
+use super::{
+    SAMPLE_KEYS, connect, start_line, start_with_repository, wait_for_tables, write_samples,
+};
 use crate::cluster::wait_until;
-use crate::support::Server;
-use crate::{expect_failure, press_ctrl_c, run_line, start_node};
+use crate::{expect_failure, press_ctrl_c, run_json, run_line, start_node};
 
 fn list_chunks(repository: &str) -> Vec<PathBuf> {
     let list = |dir: PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
@@ -15,10 +16,8 @@ fn list_chunks(repository: &str) -> Vec<PathBuf> {
 
 #[test]
 fn backups_share_tables_and_survive_the_removal_of_others() {
-    let scratch = tempfile::tempdir().unwrap();
-    let repository = format!("{}/repository", scratch.path().display());
     let settings = [("CORONET_MEMORY_MEMTABLE", "1 MiB")];
-    let node = Server::start_with(&scratch.path().join("data"), &settings);
+    let (_scratch, node, repository) = start_with_repository(&settings);
     let addr = &node.addr;
     // A compaction between two backups could rewrite all files.
     connect(addr).alter_keyspace("default", &[("compaction", "fifo(max=1GiB)")]).unwrap();
@@ -85,9 +84,8 @@ fn encrypted_repository_has_no_plain_text_and_needs_its_key() {
 
 #[test]
 fn slow_backup_holds_lock_and_checkpoint_until_it_is_interrupted() {
-    let (scratch, node) = start_node();
+    let (_scratch, node, repository) = start_with_repository(&[]);
     let addr = &node.addr;
-    let repository = format!("{}/repository", scratch.path().display());
     let line = format!("backup create {repository} --rate 4");
     let mut slow = start_line(addr, &line);
     let list_checkpoints = || run_line(addr, "checkpoint ls --json");

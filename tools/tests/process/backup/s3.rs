@@ -10,12 +10,10 @@ use object_store::prefix::PrefixStore;
 
 use super::fault_proxy::Fault;
 use super::s3_server::Bucket;
-use super::{
-    assert_same_contents, connect, expect_exit, read_samples, wait_for_tables, write_samples,
-};
+use super::{assert_same_contents, connect, read_samples, wait_for_tables, write_samples};
 use crate::cluster::wait_until;
-use crate::start_node;
 use crate::support::{Background, Server};
+use crate::{expect_exit, start_node};
 
 /// Exceeds the 11 attempts that `object_store` makes by default.
 const OUTAGE_REQUESTS: usize = 12;
@@ -103,12 +101,8 @@ fn exit_code_tells_an_outage_from_what_needs_a_person() {
     for (status, code, message) in [(500, 6, "whether the backup exists"), (507, 8, "free some")] {
         s3.proxy
             .set_rule(move |request| request.ends_with("/second").then_some(Fault::Refuse(status)));
-        s3.expect_exit(
-            addr,
-            "backup create s3://backups/codes second --retry-for 0s",
-            code,
-            message,
-        );
+        let create = "backup create s3://backups/codes second --retry-for 0s";
+        s3.expect_exit(addr, create, code, message);
     }
     let list = || s3.build_command(addr, "backup ls s3://backups/codes");
     for (name, value, code, message) in [

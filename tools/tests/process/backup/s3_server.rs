@@ -148,6 +148,6 @@ impl Bucket {
 
     #[track_caller]
     pub fn expect_exit(&self, addr: &str, line: &str, code: i32, message: &str) -> String {
-        super::expect_exit(&mut self.build_command(addr, line), code, message)
+        crate::expect_exit(&mut self.build_command(addr, line), code, message)
     }
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use coronet_net::client::RequestOptions;
 
-use super::{connect, expect_exit, read_catalog, run_json, write_catalog, write_samples};
+use super::{connect, read_catalog, start_with_repository, write_catalog, write_samples};
 use crate::cluster::{Cluster, wait_until};
-use crate::support::{Background, Server, build_command};
-use crate::{expect_failure, run_line, split_words, start_node};
+use crate::support::{Background, build_command};
+use crate::{expect_exit, expect_failure, run_json, run_line, split_words, start_node_with};
 
 fn wrap_line(wrapper: &[&str], addr: &str, line: &str) -> Command {
     let mut command = Command::new(wrapper[0]);
@@ -28,9 +28,8 @@ fn redate_backup(repository: &str, name: &str, micros: u64) {
 
 #[test]
 fn backup_dated_in_the_future_displaces_no_later_one() {
-    let (scratch, node) = start_node();
+    let (_scratch, node, repository) = start_with_repository(&[]);
     let addr = &node.addr;
-    let repository = format!("{}/repository", scratch.path().display());
     run_line(addr, &format!("backup create {repository} skewed"));
     redate_backup(&repository, "skewed", 1 << 52);
     run_line(addr, &format!("backup create {repository} later"));
@@ -49,9 +48,8 @@ fn clock_that_is_ahead_neither_dates_a_backup_nor_expires_its_values() {
     {
         return;
     }
-    let (scratch, node) = start_node();
+    let (_scratch, node, repository) = start_with_repository(&[]);
     let addr = &node.addr;
-    let repository = format!("{}/repository", scratch.path().display());
     let day = Duration::from_secs(86_400);
     connect(addr).put_with(b"key", b"value", &RequestOptions::new().ttl(day)).unwrap();
     let run_ahead = |line: String| {
@@ -69,9 +67,7 @@ fn clock_that_is_ahead_neither_dates_a_backup_nor_expires_its_values() {
 fn backup_is_complete_without_a_node_that_never_got_data() {
     let cluster = Cluster::start::<1>(1);
     let addr = &cluster.addresses()[0];
-    let scratch = tempfile::tempdir().unwrap();
-    let joiner =
-        Server::start_with(&scratch.path().join("data"), &[("CORONET_CLUSTER_JOIN", addr)]);
+    let (scratch, joiner) = start_node_with(&[("CORONET_CLUSTER_JOIN", addr)]);
     let client = cluster.connect_client(0);
     wait_until("the node has joined", || client.topology().unwrap().unwrap().nodes.len() == 2);
     joiner.kill9();
@@ -102,9 +98,8 @@ fn backup_reports_a_killed_node_and_goes_on_when_it_is_back() {
 
 #[test]
 fn repository_among_clutter_is_pruned_without_writing_a_byte() {
-    let (scratch, node) = start_node();
+    let (_scratch, node, repository) = start_with_repository(&[]);
     let addr = &node.addr;
-    let repository = format!("{}/repository", scratch.path().display());
     for dir in ["", "backups", "locks"].map(|dir| format!("{repository}/{dir}")) {
         fs::create_dir_all(format!("{dir}/lost+found")).unwrap();
         for name in [".DS_Store", "Thumbs.db", "lost+found/inode"] {

@@ -1,7 +1,7 @@
 //! The command line on a cluster, and what replies and logs report about replication.
 
 use super::*;
-use crate::support;
+use crate::{expect_exit, run_json, run_line, support, try_line};
 
 #[test]
 fn too_few_nodes_for_n_are_reported_in_log_status_and_errors() {
@@ -13,11 +13,10 @@ fn too_few_nodes_for_n_are_reported_in_log_status_and_errors() {
         "{log}"
     );
     for command in ["status", "ring"] {
-        let text = String::from_utf8(support::expect_success(&addresses, &[command])).unwrap();
+        let text = run_line(&addresses, command);
         let shortfall = "replicas: 3 are configured, but the cluster has only 2 nodes";
         assert!(text.contains(shortfall), "{command}: {text}");
-        let json = support::expect_success(&addresses, &[command, "--json"]);
-        let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
+        let json = run_json(&addresses, command);
         assert_eq!(json["replicas"], 2);
         assert_eq!(json["replicas_configured"], 3);
     }
@@ -40,7 +39,7 @@ fn commands_work_on_a_cluster_and_report_a_killed_node() {
     let mut cluster = Cluster::start::<3>(3);
     let addresses = cluster.addresses().join(",");
     let json = |bytes: &[u8]| -> serde_json::Value { serde_json::from_slice(bytes).unwrap() };
-    let status = json(&support::expect_success(&addresses, &["status", "--json"]));
+    let status = run_json(&addresses, "status");
     assert_eq!(status["epoch"], 1);
     assert_eq!(status["replicas"], 3);
     assert_eq!(status["nodes"].as_array().unwrap().len(), 3);
@@ -52,36 +51,12 @@ fn commands_work_on_a_cluster_and_report_a_killed_node() {
     assert_eq!(ring["key"]["replicas"].as_array().unwrap().len(), 3);
     assert!(!support::expect_success(&addresses, &["ring"]).is_empty());
 
-    let put = support::run_coronet(&addresses, &["put", "some key", "x", "--w", "all", "-v"]);
-    assert!(put.status.success());
-    let stderr = String::from_utf8_lossy(&put.stderr).into_owned();
-    assert!(stderr.contains("3 acknowledgments from 3 racks"), "{stderr}");
+    let put = ["put", "some key", "x", "--w", "all", "-v"];
+    expect_exit(&mut support::build_command(&addresses, &put), 0, "3 acknowledgments from 3 racks");
     let get = ["get", "some key", "--r", "quorum", "--strict"];
     assert_eq!(support::expect_success(&addresses, &get), b"x");
-    let bench = json(&support::expect_success(
-        &addresses,
-        &[
-            "bench",
-            "--connections",
-            "3",
-            "--depth",
-            "2",
-            "--keys",
-            "1000",
-            "--value-size",
-            "50",
-            "--requests",
-            "2000",
-            "--load",
-            "--check",
-            "--quiet",
-            "--json",
-            "--r",
-            "2",
-            "--w",
-            "2",
-        ],
-    ));
+    let load = "--connections 3 --depth 2 --keys 1000 --value-size 50 --requests 2000 --load";
+    let bench = run_json(&addresses, &format!("bench {load} --check --quiet --r 2 --w 2"));
     assert_eq!(bench["requests"], 2000);
     assert_eq!(bench["errors"], serde_json::json!({}));
 
@@ -97,8 +72,8 @@ fn commands_work_on_a_cluster_and_report_a_killed_node() {
     assert_eq!(support::expect_success(&addresses, &["get", "some key"]), b"x");
 }
 
-fn capture_stderr(address: &str, args: &[&str]) -> String {
-    let output = support::run_coronet(address, args);
+fn capture_stderr(address: &str, line: &str) -> String {
+    let output = try_line(address, line);
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stderr).unwrap()
 }
@@ -127,7 +102,7 @@ fn replies_report_acks_hedging_and_read_repair() {
         slow.resume();
         assert_eq!(read.value().unwrap(), Some(&b"v"[..]));
         assert_eq!((read.info.acks, read.info.racks), (2, 2));
-        (0..3).for_each(|index| cluster.wait_until_connected(index));
+        cluster.wait_until_all_connected();
         read.info.flags.contains(ReplyFlags::HEDGED)
     });
 
@@ -145,12 +120,10 @@ fn replies_report_acks_hedging_and_read_repair() {
     assert_eq!(repaired.value().unwrap(), Some(&b"v"[..]));
     assert_eq!(repaired.info.acks, 2);
     assert!(repaired.info.flags.contains(ReplyFlags::REPAIRED), "{:?}", repaired.info);
-    let stderr =
-        capture_stderr(&cluster.addresses().join(","), &["get", "missed/1", "--r", "2", "-v"]);
+    let stderr = capture_stderr(&cluster.addresses().join(","), "get missed/1 --r 2 -v");
     assert!(stderr.contains("2 acknowledgments from 2 racks"), "{stderr}");
     assert!(stderr.contains(", repaired"), "{stderr}");
-    let stderr =
-        capture_stderr(&cluster.addresses().join(","), &["put", "k", "x", "--w", "2", "-v"]);
+    let stderr = capture_stderr(&cluster.addresses().join(","), "put k x --w 2 -v");
     assert!(!stderr.contains("sloppy"), "{stderr}");
 }
 

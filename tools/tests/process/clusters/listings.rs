@@ -1,19 +1,8 @@
 //! The round trips of listings in each protocol, and `ls --sorted`.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-
 use crate::cluster::{Cluster, wait_until, with_all_replicas};
 use crate::support::{find_free_addresses, run_coronet};
-use crate::{expect_failure, run_line, start_node};
-
-fn exchange_text(address: &str, request: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
-}
+use crate::{exchange_text, expect_failure, run_line, start_node};
 
 #[test]
 fn few_keys_cost_one_request_per_core_in_each_protocol() {
@@ -27,8 +16,7 @@ fn few_keys_cost_one_request_per_core_in_each_protocol() {
     let [http, resp] = find_free_addresses().map(|address| &*address.leak());
     cluster.stop_node(0);
     cluster.settings = vec![("CORONET_LISTEN_HTTP", http), ("CORONET_LISTEN_RESP", resp)];
-    cluster.restart_node(0);
-    cluster.wait_until_connected(0);
+    cluster.restart_and_connect(0);
 
     let clients = [0, 1, 2].map(|node| cluster.connect_client(node));
     let count_scans = || -> u64 {

@@ -14,13 +14,10 @@ use coronet_net::client::{ListOptions, RequestOptions};
 use coronet_net::{ErrorCode, Quorum, ReplyFlags};
 
 use crate::cluster::{Cluster, wait_until, with_all_replicas, with_strict_quorum};
+use crate::make_key;
 
 fn with_quorum(r_and_w: u8) -> RequestOptions {
     RequestOptions::new().r(Quorum(r_and_w)).w(Quorum(r_and_w))
-}
-
-fn make_key(n: u32) -> Vec<u8> {
-    format!("key/{n:05}").into_bytes()
 }
 
 #[test]
@@ -86,7 +83,7 @@ fn rolling_restart_fails_no_request() {
             for index in 0..3 {
                 cluster.stop_node(index);
                 cluster.restart_node(index);
-                (0..3).for_each(|index| cluster.wait_until_connected(index));
+                cluster.wait_until_all_connected();
             }
         }));
         stop.store(true, Ordering::Relaxed);
@@ -112,9 +109,8 @@ fn killed_cluster_retains_all_writes_and_lists_each_key_once() {
     client.put_with(b"key/gone", b"x", &with_quorum(3)).unwrap();
     client.delete_with(b"key/gone", &with_quorum(3)).unwrap();
     drop(client);
-    (0..3).for_each(|index| cluster.kill_node(index));
-    (0..3).for_each(|index| cluster.restart_node(index));
-    (0..3).for_each(|index| cluster.wait_until_connected(index));
+    cluster.crash_and_restart();
+    cluster.wait_until_all_connected();
     for index in 0..3 {
         let client = cluster.connect_client(index);
         let listed: Vec<Vec<u8>> = client
@@ -161,12 +157,12 @@ fn listing_continues_while_nodes_fail() {
             60 => cluster.kill_node(0),
             140 => {
                 cluster.restart_node(0);
-                (0..3).for_each(|index| cluster.wait_until_connected(index));
+                cluster.wait_until_all_connected();
             }
             150 => cluster.kill_node(1),
             230 => {
                 cluster.restart_node(1);
-                (0..3).for_each(|index| cluster.wait_until_connected(index));
+                cluster.wait_until_all_connected();
             }
             240 => cluster.kill_node(2),
             _ => {}
@@ -208,7 +204,7 @@ fn deletes_survive_return_of_stale_replica() {
         assert!(!found.exists(), "key {n} is back");
     }
     cluster.restart_node(0);
-    (0..3).for_each(|index| cluster.wait_until_connected(index));
+    cluster.wait_until_all_connected();
     for index in 0..3 {
         let client = cluster.connect_client(index);
         let own = with_strict_quorum().r(Quorum(1));
@@ -270,8 +266,7 @@ fn fallback_replicas_accept_writes_and_hand_them_off() {
         sloppy += usize::from(stored.info.flags.contains(ReplyFlags::SLOPPY));
     }
     assert!(sloppy > 20, "only {sloppy} of 200 writes used a fallback replica");
-    cluster.restart_node(4);
-    cluster.wait_until_connected(4);
+    cluster.restart_and_connect(4);
     let restarted = cluster.connect_client(4);
     wait_until("hints arrive", || {
         // R=3 includes the restarted replica; without read repair it must have the value itself.

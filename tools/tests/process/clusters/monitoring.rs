@@ -1,31 +1,24 @@
 //! `top`, `--explain`, salted keys and the drain, on real processes.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::num::NonZeroU8;
 
 use coronet_net::Quorum;
 use coronet_net::client::{Client, RequestOptions};
-use coronet_net::report::NodeStatus;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::{Cluster, wait_until};
-use crate::support::{Server, expect_success, find_free_addresses, run_coronet};
+use crate::support::{Server, expect_success, find_free_addresses};
+use crate::{exchange_text, fetch_status, run_json, try_line};
 
-fn fetch_status(addr: &str) -> NodeStatus {
-    serde_json::from_slice(&expect_success(addr, &["top", "--json"])).expect("a status")
-}
-
-fn explain_request(addr: &str, args: &[&str]) -> String {
-    String::from_utf8_lossy(&run_coronet(addr, &[args, &["--explain"]].concat()).stderr)
-        .into_owned()
+fn explain_request(addr: &str, line: &str) -> String {
+    String::from_utf8_lossy(&try_line(addr, &format!("{line} --explain")).stderr).into_owned()
 }
 
 #[test]
 fn explain_shows_the_round_of_a_conditional_write() {
     let cluster = Cluster::start::<3>(3);
     let addr = &cluster.addresses()[0];
-    let text = explain_request(addr, &["put", "seat", "ann", "--if-absent"]);
+    let text = explain_request(addr, "put seat ann --if-absent");
     assert!(text.contains("promised: no copy") || text.contains("leader has written"), "{text}");
 }
 
@@ -34,10 +27,10 @@ fn explain_shows_the_round_of_a_conditional_write() {
 fn explain_and_top_show_a_node_that_is_down_and_its_hints() {
     let mut cluster = Cluster::start::<3>(3);
     let addr = &cluster.addresses()[0];
-    let text = explain_request(addr, &["put", "key", "a", "--w", "all"]);
+    let text = explain_request(addr, "put key a --w all");
     assert!(text.contains("W = 3 of N = 3"), "{text}");
     assert!(text.matches("  stored").count() >= 3, "{text}");
-    let text = explain_request(addr, &["get", "key", "--r", "all"]);
+    let text = explain_request(addr, "get key --r all");
     assert!(text.matches("values 1, clock").count() >= 3, "{text}");
     for (r, events) in [(Quorum(1), &["local"][..]), (Quorum::ALL, &["request", "response"])] {
         let (sender, explanations) = std::sync::mpsc::channel();
@@ -52,7 +45,7 @@ fn explain_and_top_show_a_node_that_is_down_and_its_hints() {
     }
 
     cluster.kill_node(2);
-    let explain_strict_read = || explain_request(addr, &["get", "key", "--r", "all", "--strict"]);
+    let explain_strict_read = || explain_request(addr, "get key --r all --strict");
     wait_until("a failed read is explained", || {
         explain_strict_read().contains("replica, unreachable")
     });
@@ -77,9 +70,7 @@ fn new_cluster_has_its_version_once_it_is_ready() {
     let cluster = Cluster::start::<3>(3);
     for addr in cluster.addresses() {
         wait_until("the node is ready", || fetch_status(&addr).readiness == "ok");
-        let counters: serde_json::Value =
-            serde_json::from_slice(&expect_success(&addr, &["stats", "--json"])).expect("JSON");
-        assert_eq!(counters["cluster.version"], 4);
+        assert_eq!(run_json(&addr, "stats")["cluster.version"], 4);
     }
 }
 
@@ -90,13 +81,7 @@ fn node_behind_a_load_balancer_serves_after_sigterm() {
     let settings = [("CORONET_LISTEN_HTTP", http.as_str()), ("CORONET_SHUTDOWN_DELAY", "1h")];
     assert!(Server::start_with(dir.path(), &settings[1..]).stop().success(), "no load balancer");
     let server = Server::start_with(dir.path(), &settings);
-    let fetch_readiness = || {
-        let mut socket = TcpStream::connect(&http).unwrap();
-        let mut response = String::new();
-        socket.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
-        socket.read_to_string(&mut response).unwrap();
-        response
-    };
+    let fetch_readiness = || exchange_text(&http, "GET /readyz HTTP/1.0\r\n\r\n");
     wait_until("the node is ready", || fetch_readiness().starts_with("HTTP/1.1 200"));
     kill_process(Pid::from_raw(server.pid() as i32).unwrap(), Signal::TERM).unwrap();
     wait_until("the node drains", || fetch_readiness().contains("shutting down"));
@@ -126,9 +111,7 @@ async fn salted_key_spreads_writes_and_merges_reads() {
 fn what_if_compares_all_quorums_with_those_of_the_keyspace() {
     let cluster = Cluster::start::<3>(3);
     let addr = &cluster.addresses()[0];
-    let what_if = ["quorum", "what-if", "--seconds", "1", "--json"];
-    let report: serde_json::Value =
-        serde_json::from_slice(&expect_success(addr, &what_if)).expect("JSON");
+    let report = run_json(addr, "quorum what-if --seconds 1");
     let pairs = report["quorums"].as_array().expect("a list");
     assert_eq!(pairs.len(), 9);
     for pair in pairs {

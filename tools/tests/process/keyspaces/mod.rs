@@ -5,7 +5,7 @@ mod commands;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use coronet_net::ErrorCode;
 use coronet_net::Quorum;
@@ -13,11 +13,8 @@ use coronet_net::client::RequestOptions;
 use coronet_net::client::blocking::Client;
 
 use crate::cluster::{Cluster, wait_until, with_strict_quorum};
-use crate::support;
-
-fn make_key(n: u32) -> Vec<u8> {
-    format!("key/{n:05}").into_bytes()
-}
+use crate::files::find_files;
+use crate::{make_key, support};
 
 /// Whether the client's node has received the definition of a keyspace.
 fn has_keyspace(client: &Client, name: &str) -> bool {
@@ -75,19 +72,15 @@ fn keyspace_is_usable_on_all_nodes_with_its_own_settings() {
         third.keyspace("single").put(&make_key(n), b"single").unwrap();
     }
     for n in 0..60 {
-        assert_eq!(
-            second.keyspace("carts").get(&make_key(n)).unwrap().value().unwrap(),
-            Some(&b"cart"[..])
-        );
+        let found = second.keyspace("carts").get(&make_key(n)).unwrap();
+        assert_eq!(found.value().unwrap(), Some(&b"cart"[..]));
         let found = first.keyspace("single").get(&make_key(n)).unwrap();
         assert_eq!(found.value().unwrap(), Some(&b"single"[..]));
         assert!(!second.get(&make_key(n)).unwrap().exists(), "key {n} is in the default keyspace");
     }
     third.keyspace("carts").delete(&make_key(7)).unwrap();
-    assert_eq!(
-        first.keyspace("single").get(&make_key(7)).unwrap().value().unwrap(),
-        Some(&b"single"[..])
-    );
+    let found = first.keyspace("single").get(&make_key(7)).unwrap();
+    assert_eq!(found.value().unwrap(), Some(&b"single"[..]));
     third.put(b"default only", b"v").unwrap();
     let expected: BTreeSet<_> = (0..60).map(make_key).chain([b"warm".to_vec()]).collect();
     assert_eq!(list_keys(&second.keyspace("single")), expected);
@@ -117,12 +110,8 @@ fn keyspace_is_usable_on_all_nodes_with_its_own_settings() {
 /// Returns the four-digit numbers that follow `marker` anywhere in the files under `dir`.
 fn find_numbers_after(marker: &[u8], dir: &Path) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();
-    for entry in std::fs::read_dir(dir).unwrap().flatten() {
-        if entry.file_type().unwrap().is_dir() {
-            found.append(&mut find_numbers_after(marker, &entry.path()));
-            continue;
-        }
-        let file = std::fs::read(entry.path()).unwrap_or_default();
+    for path in find_files(dir, "") {
+        let file = std::fs::read(path).unwrap_or_default();
         let number = |at: usize| -> Option<u32> {
             std::str::from_utf8(file[at + marker.len()..].get(..4)?).ok()?.parse().ok()
         };
@@ -195,8 +184,7 @@ fn restarted_node_receives_keyspaces_and_hints() {
         // The third replica is down, so a hint is stored, which must contain the keyspace.
         later.put(&make_key(n), b"kept").unwrap();
     }
-    cluster.restart_node(2);
-    cluster.wait_until_connected(2);
+    cluster.restart_and_connect(2);
     let restarted = cluster.connect_client(2);
     wait_until("the definition arrives", || restarted.keyspaces().unwrap().contains(&created));
     let own = with_strict_quorum().r(Quorum(1));
@@ -210,9 +198,8 @@ fn restarted_node_receives_keyspaces_and_hints() {
 
     // Definitions survive the loss of all nodes, and changes reach all of them.
     drop((client, later, restarted));
-    (0..3).for_each(|index| cluster.kill_node(index));
-    (0..3).for_each(|index| cluster.restart_node(index));
-    (0..3).for_each(|index| cluster.wait_until_connected(index));
+    cluster.crash_and_restart();
+    cluster.wait_until_all_connected();
     let clients = [0, 1, 2].map(|index| cluster.connect_client(index));
     for client in &clients {
         assert!(has_keyspace(client, "later"));

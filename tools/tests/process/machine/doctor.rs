@@ -8,6 +8,7 @@ use coronet_tools::cli::doctor::{DiskSpeed, Inspection, estimate_rates};
 
 use super::trees::{CLOCK, HUGE_PAGES, SWAPS, Tree};
 use crate::support::{build_command, find_free_addresses, locate_coronetd};
+use crate::{assert_contains_all, expect_exit};
 
 fn inspect(tree: &Tree, available_cpus: &[usize], core_cpus: &[usize]) -> Vec<String> {
     let inspection =
@@ -28,10 +29,8 @@ fn tuned_server_is_checked_completely_and_gets_no_warning() {
     let cpus: Vec<_> = (0..32).collect();
     let report = inspect(&Tree::two_sockets(), &cpus, &cpus).join("\n");
     assert!(!report.contains("WARN") && !report.contains("not checked"), "{report}");
-    for part in ["16 physical cores on 2 NUMA nodes", "nvme0n1 on CPU 0-31", "nvme1n1 on CPU 0-31"]
-    {
-        assert!(report.contains(part), "{report}");
-    }
+    let parts = ["16 physical cores on 2 NUMA nodes", "nvme0n1 on CPU 0-31", "nvme1n1 on CPU 0-31"];
+    assert_contains_all(&report, &parts);
 }
 
 #[test]
@@ -181,16 +180,10 @@ fn build_doctor(args: &[&str]) -> Command {
     command
 }
 
-fn read_report(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
-}
-
 #[test]
 fn checked_cores_are_those_of_the_layout() {
     for args in [&[][..], &["--cores", "1"]] {
-        let report = read_report(&mut build_doctor(args));
+        let report = expect_exit(&mut build_doctor(args), 0, "");
         let number_after = |name| report.split_once(name).unwrap().1.split_whitespace().next();
         assert_eq!(number_after("ok    cores"), number_after("as standalone"), "{report}");
     }
@@ -200,7 +193,7 @@ fn checked_cores_are_those_of_the_layout() {
 fn measurement_leaves_nothing_behind_even_after_ctrl_c() {
     let scratch = tempfile::tempdir().unwrap();
     let mut short = build_doctor(&["--measure-disk", "100ms", "--data-dir", "new/data"]);
-    let report = read_report(short.current_dir(&scratch));
+    let report = expect_exit(short.current_dir(&scratch), 0, "");
     assert_eq!(report.matches("/s by the disk").count(), 2, "{report}");
     assert!(report.contains("WARN  data directory new/data does not exist"), "{report}");
 

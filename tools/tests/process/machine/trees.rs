@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use coronet_server::machine::Machine;
 
+const CPUS: &str = "sys/devices/system/cpu";
 pub const CLOCK: &str = "sys/devices/system/clocksource/clocksource0";
 pub const HUGE_PAGES: &str = "sys/kernel/mm/transparent_hugepage/enabled";
 pub const SWAPS: &str = "Filename\tType\tSize\tUsed\tPriority\n/swap.img   file\t8388604\t0\t-2";
@@ -19,10 +20,7 @@ impl Tree {
         tree.write("sys/devices/system/node/node0/cpulist", "0-7,16-23");
         tree.write("sys/devices/system/node/node1/cpulist", "8-15,24-31");
         for cpu in 0..32 {
-            tree.write(
-                &format!("sys/devices/system/cpu/cpu{cpu}/cpufreq/scaling_governor"),
-                "performance",
-            );
+            tree.write(&format!("{CPUS}/cpu{cpu}/cpufreq/scaling_governor"), "performance");
         }
         tree.add_pci("a", 1, 100, 0..32);
         tree.add_pci("b", 1, 200, 0..32);
@@ -104,10 +102,7 @@ impl Tree {
         let tree = Tree(tempfile::tempdir().unwrap());
         tree.write("sys/devices/system/cpu/online", &format!("0-{}", count - 1));
         for cpu in 0..count {
-            tree.write(
-                &format!("sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list"),
-                &threads(cpu),
-            );
+            tree.write(&format!("{CPUS}/cpu{cpu}/topology/thread_siblings_list"), &threads(cpu));
         }
         tree.write("proc/swaps", SWAPS.lines().next().unwrap());
         tree.write(HUGE_PAGES, "always [madvise] never");

@@ -1,13 +1,13 @@
 //! Imports beside an application, while nodes pause, and before an upgrade is complete.
 
 use std::io::Write;
-use std::process::Command;
 use std::time::Duration;
 
 use coronet_net::{Mutation, TypedValue};
 
 use super::{SAMPLES, assert_contains, export_sorted, import, start_import, wait_for_exit};
 use crate::cluster::{Cluster, wait_until, with_all_replicas};
+use crate::files::copy_tree;
 use crate::run_line;
 use crate::support::Server;
 
@@ -84,9 +84,7 @@ fn records_arrive_in_a_directory_of_an_earlier_release() {
     let sample =
         concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/releases/62c3319b/stored/node");
     let scratch = tempfile::tempdir().unwrap();
-    assert!(
-        Command::new("cp").args(["-r", sample]).arg(scratch.path()).status().unwrap().success()
-    );
+    copy_tree(sample.as_ref(), &scratch.path().join("node"));
     let node = Server::start(&scratch.path().join("node"));
     let addr = &node.addr;
     run_line(addr, "keyspace create k");

@@ -15,8 +15,8 @@ use coronet_net::client::blocking::Client;
 use coronet_net::{Mutation, TypedValue};
 
 use crate::cluster::{Cluster, wait_until};
-use crate::support::{Server, build_command};
-use crate::{expect_failure, press_ctrl_c, run_line, split_words, start_node};
+use crate::support::build_command;
+use crate::{expect_failure, press_ctrl_c, run_line, split_words, start_node, start_node_with};
 
 /// Sorted, and as an export writes them.
 const SAMPLES: &str = r#"{"key":"/wA=","value":"+/8=","encoding":"base64","key_encoding":"base64"}
@@ -80,9 +80,7 @@ fn assert_contains(text: &str, part: &str) {
 
 #[test]
 fn export_that_is_imported_twice_is_equal_in_every_format() {
-    let scratch = tempfile::tempdir().unwrap();
-    let settings = [("CORONET_WRITE_BLIND", "siblings")];
-    let node = Server::start_with(&scratch.path().join("data"), &settings);
+    let (scratch, node) = start_node_with(&[("CORONET_WRITE_BLIND", "siblings")]);
     let addr = &node.addr;
     run_line(addr, "put cart plain");
     run_line(addr, "mutate empty increment");
@@ -123,12 +121,8 @@ fn counters_need_a_majority_and_never_double() {
     let scratch = tempfile::tempdir().unwrap();
     let file = scratch.path().join("a.csv");
     std::fs::write(&file, "older").unwrap();
-    expect_failure(
-        addr,
-        &format!("export --r all --deadline-ms 3000 {}", file.display()),
-        5,
-        "incomplete",
-    );
+    let export = format!("export --r all --deadline-ms 3000 {}", file.display());
+    expect_failure(addr, &export, 5, "incomplete");
     assert_eq!(std::fs::read(&file).unwrap(), b"older");
     assert_eq!(std::fs::read_dir(&scratch).unwrap().count(), 1);
     cluster.restart_node(2);

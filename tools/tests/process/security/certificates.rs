@@ -32,9 +32,7 @@ fn only_nodes_of_the_cluster_link_and_join() {
     };
     let node = start(&site.addr, &peers[0]);
     let _second = start(&second, &peers[1]);
-    wait_until("both replicas store", || {
-        site.run_command(&format!("put a 1 --w 2 --strict {ADMIN}")).status.success()
-    });
+    site.wait_for_success("both replicas store", &format!("put a 1 --w 2 --strict {ADMIN}"));
     let third_node = site.start_node(&third, &[("CORONET_CLUSTER_JOIN", &site.addr)]);
     let [fourth, unlisted] = find_free_addresses();
     for (node, addr) in [(third_node, &third), (start(&fourth, &unlisted), &fourth)] {

@@ -21,8 +21,7 @@ fn write_keys(client: &Client, value: &[u8], w: Quorum) {
 }
 
 fn has_requests(site: &Site, http: &str, core: usize, from: &str) -> bool {
-    let metrics =
-        site.exchange_bytes(http, Some("user-admin.crt"), "GET /metrics HTTP/1.0\r\n\r\n");
+    let metrics = site.fetch(http, "admin", "/metrics");
     let name = format!("coronet_control_requests_total{{core=\"{core}\",from=\"{from}\"}} ");
     metrics.lines().filter_map(|line| line.strip_prefix(&name)).any(|count| count != "0")
 }

@@ -25,9 +25,8 @@ fn idle_connections_do_not_close_the_peer_port() {
     let reply = claim_node_id(&site, &peers, "node-127.0.0.1.crt", NodeId(1));
     assert_eq!(reply, Some(HandshakeError::NotCertified));
     drop(idle);
-    wait_until("evicted handshakes no longer count as connections", || {
-        site.run_command(&format!("ping {ADMIN}")).status.success()
-    });
+    let ping = format!("ping {ADMIN}");
+    site.wait_for_success("evicted handshakes no longer count as connections", &ping);
 }
 
 #[test]

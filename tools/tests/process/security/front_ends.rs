@@ -10,8 +10,7 @@ use crate::support::find_free_addresses;
 fn each_http_request_needs_its_own_credentials() {
     let site = Site::create();
     let viewer = site.expect_success("user add viewer --grant monitor");
-    let [http] = find_free_addresses();
-    let _node = site.start_node(&site.addr, &[("CORONET_LISTEN_HTTP", &http)]);
+    let (_node, http) = site.start_listening("CORONET_LISTEN_HTTP");
     let encode_basic_auth =
         |pair: String| format!("Authorization: Basic {}\r\n", STANDARD.encode(pair));
     let shop = encode_basic_auth(format!("shop:{}", site.password));
@@ -45,16 +44,14 @@ fn each_http_request_needs_its_own_credentials() {
     assert_eq!(fetch_statuses(&[get("/livez", "").repeat(2)]), "200");
     assert_eq!(fetch_statuses(&[format!("GET /{}", "a".repeat(16 << 10))]), "431");
     assert!(site.exchange_bytes(&http, None, get("/", "")).contains("WWW-Authenticate: Basic"));
-    let metrics =
-        site.exchange_bytes(&http, Some("user-admin.crt"), "GET /metrics HTTP/1.0\r\n\r\n");
+    let metrics = site.fetch(&http, "admin", "/metrics");
     assert!(metrics.contains("\ncoronet_certificate_expiry_timestamp_seconds "), "{metrics}");
 }
 
 #[test]
 fn redis_command_without_a_login_is_rejected() {
     let site = Site::create();
-    let [resp] = find_free_addresses();
-    let _node = site.start_node(&site.addr, &[("CORONET_LISTEN_RESP", &resp)]);
+    let (_node, resp) = site.start_listening("CORONET_LISTEN_RESP");
     let fetch_first_words = |cert, commands: &str| {
         let commands = commands.replace("SECRET", &site.password).replace(';', "\r\n");
         let replies = site.exchange_bytes(&resp, cert, commands);
@@ -82,8 +79,7 @@ fn redis_command_without_a_login_is_rejected() {
 #[test]
 fn rename_combined_sets_and_figures_need_their_rights() {
     let site = Site::create();
-    let [resp] = find_free_addresses();
-    let _node = site.start_node(&site.addr, &[("CORONET_LISTEN_RESP", &resp)]);
+    let (_node, resp) = site.start_listening("CORONET_LISTEN_RESP");
     let run = |cert, line: &str| {
         site.exchange_bytes(&resp, cert, format!("{line};QUIT;").replace(';', "\r\n"))
     };
@@ -113,8 +109,7 @@ fn scripts_need_their_right_and_act_with_those_of_their_caller() {
     site.expect_success("user grant shop script:default/shop/lock");
     site.expect_success("user grant shop script,read:default/public/");
     site.expect_success("user grant shop script,write:default/inbox/");
-    let [resp] = find_free_addresses();
-    let node = site.start_node(&site.addr, &[("CORONET_LISTEN_RESP", &resp)]);
+    let (node, resp) = site.start_listening("CORONET_LISTEN_RESP");
     let as_admin = |line: &str| {
         site.exchange_bytes(&resp, Some("user-admin.crt"), format!("{line}\r\nQUIT\r\n"))
     };
@@ -173,8 +168,7 @@ fn setting_turns_scripts_off() {
 #[test]
 fn benchmark_logs_in_over_resp() {
     let site = Site::create();
-    let [resp] = find_free_addresses();
-    let _node = site.start_node(&site.addr, &[("CORONET_LISTEN_RESP", &resp)]);
+    let (_node, resp) = site.start_listening("CORONET_LISTEN_RESP");
     let bench =
         format!("bench --resp {resp} --keys 8 --connections 2 --requests 50 --load --check");
     site.expect_success(&format!("{bench} --prefix shop/ {SHOP}"));

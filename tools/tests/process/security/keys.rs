@@ -27,15 +27,12 @@ fn reports_and_logs_have_a_key_only_for_who_may_list_it() {
     let [http] = find_free_addresses();
     let settings = [("CORONET_LISTEN_HTTP", &*http), ("CORONET_MONITOR_SLOW_REQUEST", "1us")];
     let node = site.start_node(&site.addr, &settings);
-    let fetch = |user: &str, path: &str| {
-        let request = format!("GET {path} HTTP/1.0\r\n\r\n");
-        site.exchange_bytes(&http, Some(&format!("user-{user}.crt")), request)
-    };
     for key in KEYS {
         site.expect_success(&format!("put {key} value {ADMIN}"));
     }
     for path in ["/status", "/metrics"] {
-        let [viewer, clerk, admin] = ["viewer", "clerk", "admin"].map(|user| fetch(user, path));
+        let [viewer, clerk, admin] =
+            ["viewer", "clerk", "admin"].map(|user| site.fetch(&http, user, path));
         assert!(!viewer.contains("s3cr3t") && !clerk.contains("0123s"), "{viewer}{clerk}");
         assert!(KEYS.iter().all(|key| viewer.contains(&mask(key))), "{viewer}");
         assert!(clerk.contains(KEYS[0]) && clerk.contains(&mask(KEYS[1])), "{clerk}");
@@ -69,13 +66,11 @@ fn key_that_is_spelled_like_a_masked_one_repeats_no_label() {
     site.expect_success(&format!(
         "user add clerk --certificate --grant monitor --grant list:default/{twin}"
     ));
-    let [http] = find_free_addresses();
-    let _node = site.start_node(&site.addr, &[("CORONET_LISTEN_HTTP", &http)]);
+    let (_node, http) = site.start_listening("CORONET_LISTEN_HTTP");
     for key in [secret, &twin] {
         site.expect_success(&format!("put {key} value {ADMIN}"));
     }
-    let metrics =
-        site.exchange_bytes(&http, Some("user-clerk.crt"), "GET /metrics HTTP/1.0\r\n\r\n");
+    let metrics = site.fetch(&http, "clerk", "/metrics");
     let series = format!("coronet_large_value_bytes{{keyspace=\"default\",key=\"{twin}\"}}");
     assert_eq!(metrics.matches(&series).count(), 1, "{metrics}");
 }

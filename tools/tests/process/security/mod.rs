@@ -14,7 +14,7 @@ mod status;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::Output;
+use std::process::{Command, Output};
 use std::time::Duration;
 
 use coronet_net::client::tls::{load_config, load_mutual_config};
@@ -22,9 +22,9 @@ use coronet_net::client::{Client, ClientBuilder, blocking};
 use rustls::{ClientConnection, StreamOwned};
 use tempfile::TempDir;
 
-use crate::cluster;
 use crate::support;
 use crate::support::{Server, find_free_addresses};
+use crate::{cluster, expect_exit, split_words};
 
 const ADMIN: &str = "--ca ca.crt --cert user-admin.crt";
 const SHOP: &str = "--ca ca.crt --user shop --password-file password";
@@ -71,21 +71,32 @@ impl Site {
         node
     }
 
+    /// Also returns the free address that the setting `listen` got.
+    fn start_listening(&self, listen: &str) -> (Server, String) {
+        let [address] = find_free_addresses();
+        (self.start_node(&self.addr, &[(listen, &address)]), address)
+    }
+
+    fn build_command(&self, line: &str) -> Command {
+        let mut command = support::build_command(&self.addr, &split_words(line));
+        command.current_dir(&self.dir);
+        command
+    }
+
     fn run_command(&self, line: &str) -> Output {
-        let words: Vec<_> = line.split(' ').collect();
-        support::build_command(&self.addr, &words).current_dir(&self.dir).output().unwrap()
+        self.build_command(line).output().unwrap()
+    }
+
+    fn wait_for_success(&self, what: &str, line: &str) {
+        cluster::wait_until(what, || self.run_command(line).status.success());
     }
 
     fn expect_success(&self, line: &str) -> String {
-        let output = self.run_command(line);
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        expect_exit(&mut self.build_command(line), 0, "")
     }
 
     fn expect_failure(&self, line: &str, code: i32, message: &str) {
-        let output = self.run_command(line);
-        let has_message = String::from_utf8_lossy(&output.stderr).contains(message);
-        assert!(output.status.code() == Some(code) && has_message, "{line}: {output:?}");
+        expect_exit(&mut self.build_command(line), code, message);
     }
 
     fn configure_shop(&self) -> ClientBuilder {
@@ -118,6 +129,12 @@ impl Site {
         let reply = String::from_utf8_lossy(&reply).into_owned();
         assert_ne!(error, Some(ErrorKind::WouldBlock), "the connection stays open: {reply}");
         reply
+    }
+
+    /// Sends an HTTP GET with the certificate of `user`.
+    fn fetch(&self, http: &str, user: &str, path: &str) -> String {
+        let request = format!("GET {path} HTTP/1.0\r\n\r\n");
+        self.exchange_bytes(http, Some(&format!("user-{user}.crt")), request)
     }
 }
 

@@ -86,10 +86,8 @@ impl SecureCluster {
                     connect(&self.nodes[at]).get(b"shop/b").unwrap();
                     let response = self.site.exchange_bytes(&self.http[at], None, &put);
                     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-                    assert_eq!(
-                        self.site.exchange_bytes(&self.resp[at], None, &set),
-                        "+OK\r\n".repeat(3)
-                    );
+                    let replies = self.site.exchange_bytes(&self.resp[at], None, &set);
+                    assert_eq!(replies, "+OK\r\n".repeat(3));
                 }
                 rounds.fetch_add(1, Ordering::Relaxed);
             }
@@ -161,11 +159,8 @@ fn password_changes_under_load_as_the_manual_says_and_no_request_fails() {
         wait_for_whole_round(&new_rounds);
     });
     for node in &cluster.nodes {
-        site.expect_failure(
-            &format!("ping {SHOP} --addr {}", node.addr),
-            7,
-            "wrong user or password",
-        );
+        let ping = format!("ping {SHOP} --addr {}", node.addr);
+        site.expect_failure(&ping, 7, "wrong user or password");
     }
 }
 
@@ -212,11 +207,9 @@ fn second_password_can_be_undone_and_ends_with_a_reset_or_its_user() {
 #[test]
 fn status_depends_on_no_password_and_reports_an_unusable_file() {
     let site = Site::create();
-    let [http] = find_free_addresses();
-    let node = site.start_node(&site.addr, &[("CORONET_LISTEN_HTTP", &http)]);
+    let (node, http) = site.start_listening("CORONET_LISTEN_HTTP");
     let fetch_users = || {
-        let response =
-            site.exchange_bytes(&http, Some("user-admin.crt"), "GET /status HTTP/1.0\r\n\r\n");
+        let response = site.fetch(&http, "admin", "/status");
         let body = response.split_once("\r\n\r\n").unwrap().1;
         serde_json::from_str::<Value>(body).unwrap()["users"].take()
     };
@@ -243,7 +236,6 @@ fn password_that_cannot_be_printed_is_not_set() {
     let read_users = || std::fs::read(site.path("users.toml")).unwrap();
     let before = read_users();
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
-    let mut command = crate::support::build_command(&site.addr, &["user", "passwd", "shop"]);
-    let output = command.current_dir(&site.dir).stdout(full).output().unwrap();
+    let output = site.build_command("user passwd shop").stdout(full).output().unwrap();
     assert_eq!((output.status.code(), read_users()), (Some(8), before));
 }

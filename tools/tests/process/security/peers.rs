@@ -8,7 +8,6 @@ use coronet_server::data_dir::Identity;
 use coronet_server::node::access::NodeName;
 
 use super::{ADMIN, Site, wait_for_log};
-use crate::cluster::wait_until;
 use crate::support::{Server, find_free_addresses, locate_coronetd};
 
 fn read_node_id(site: &Site, addr: &str) -> NodeId {
@@ -65,9 +64,7 @@ fn nodes_with_host_names_link_only_under_their_own_ids() {
     };
     let node = start("db1", &site.addr, &peers[0]);
     let _second = start("db2", &second, &peers[1]);
-    wait_until("both replicas store", || {
-        site.run_command(&format!("put a 1 --w 2 --strict {ADMIN}")).status.success()
-    });
+    site.wait_for_success("both replicas store", &format!("put a 1 --w 2 --strict {ADMIN}"));
 
     let second_id = read_node_id(&site, &second);
     for (cert, id, error) in [

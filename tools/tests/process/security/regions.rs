@@ -22,7 +22,7 @@ fn relay_with_rights_fetches_values_and_exports_tombstones() {
     let west = start_region(&site, &find_free_addresses::<1>()[0]);
     for (home, other) in [(&east.addr, &west.addr), (&west.addr, &east.addr)] {
         let add = format!("region add other {other} --yes --addr {home} {ADMIN}");
-        wait_until("the topology log has a leader", || site.run_command(&add).status.success());
+        site.wait_for_success("the topology log has a leader", &add);
     }
     site.expect_failure(&format!("region relay {SHOP}"), 7, "lacks the right");
     let mut relay = build_command(&west.addr, &["region", "relay"]);
@@ -41,8 +41,7 @@ fn relay_with_rights_fetches_values_and_exports_tombstones() {
 fn relay_waits_for_a_node_and_for_a_renewed_certificate() {
     let site = Site::create();
     site.expect_success("certs create . --client admin --days 0");
-    let mut relay = build_command(&site.addr, &["region", "relay"]);
-    let relay = Background::start(relay.args(ADMIN.split(' ')).current_dir(&site.dir));
+    let relay = Background::start(&mut site.build_command(&format!("region relay {ADMIN}")));
     wait_until("the relay waits", || relay.read_log().contains("retrying"));
     // A certificate is valid through the second of its expiry.
     std::thread::sleep(std::time::Duration::from_secs(1));

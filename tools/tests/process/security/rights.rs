@@ -32,10 +32,8 @@ fn client_without_a_login_gets_one_error() {
     for (request, error) in [(Request::Ping(b""), "log in"), (Request::Stats, "must be HELLO")] {
         let mut frame = Vec::new();
         request.encode(&RequestHeader::new(request.op(), 1), None, &mut frame);
-        assert_eq!(
-            site.exchange_bytes(&site.addr, None, frame.repeat(3)).matches(error).count(),
-            1
-        );
+        let replies = site.exchange_bytes(&site.addr, None, frame.repeat(3));
+        assert_eq!(replies.matches(error).count(), 1);
     }
     wait_for_log(&node, "user=\"stranger\"");
     assert!(!node.read_log().contains("not the password"));
