@@ -222,8 +222,7 @@ fn every_test_file_is_part_of_its_program() {
 
 #[test]
 fn only_rt_names_the_runtime() {
-    let allowed =
-        ["server/src/rt", "server/examples", "server/tests/releases", "tools/tests/layering.rs"];
+    let allowed = ["server/src/rt", "server/tests/releases", "tools/tests/layering.rs"];
     let files = find_files(&find_workspace_root(), ".rs");
     assert!(files.len() > 20, "found {} files, expected more than 20", files.len());
     for file in files {

@@ -19,7 +19,7 @@ from pages import Example, read_examples
 from programs import compile_rust, complete_python, complete_rust
 
 ROOT = Path(__file__).resolve().parents[4]
-PAGES = ("TOUR.md", "CLIENTS.md", "CHANGE_FEED.md", "RETRIES.md")
+PAGES = ("README.md", *(f"docs/using/{name}.md" for name in ("TOUR", "CLIENTS", "CHANGE_FEED", "RETRIES")))
 """A page that starts no nodes uses those of the page before."""
 TIMEOUT_SECONDS = 120
 FIRST_PORT_SHOWN = 4720
@@ -30,6 +30,8 @@ HANG_ATTEMPTS = 30
 START_NODES = re.compile(r"cargo run --profile quick --bin coronetd -- (dev[^#]*)")
 RUN_EXAMPLE = re.compile(r"cargo run --profile quick --example (\w+)")
 BUILD_CORONET = 'cargo build --profile quick --bin coronet && alias coronet="$PWD/target/quick/coronet"'
+RUN_TESTS = "cargo test --workspace"
+"""It has started this test."""
 ENDLESS = re.compile(r"^coronet watch (?!.*--once)|^curl -N|^loop \{|^while True:", re.M)
 
 SMALLER_LOADS = {
@@ -164,7 +166,7 @@ class Reader:
             self._check_while_nodes_hang(example)
         elif ENDLESS.search(example.code):
             self._check_endless(example)
-        elif example.code != BUILD_CORONET:
+        elif example.code not in (BUILD_CORONET, RUN_TESTS):
             self._check(example)
 
     def _start_nodes(self, arguments: str) -> None:
@@ -254,7 +256,7 @@ def main() -> None:
     parser.add_argument("--port", type=int, default=30_100, help=f"look for {PORTS} free ports from this one on")
     parser.add_argument("--no-python", action="store_true", help="leave out the programs that need the Python client")
     args = parser.parse_args()
-    pages = [list(read_examples(ROOT / "docs/using" / page)) for page in PAGES]
+    pages = [list(read_examples(ROOT / page)) for page in PAGES]
     if not all(pages):
         sys.exit(f"one of {PAGES} has no code: remove it from this test")
     examples = [example for page in pages for example in page if not (args.no_python and example.language == "python")]

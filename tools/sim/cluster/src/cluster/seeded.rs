@@ -11,7 +11,7 @@ use coronet_probe::Bug;
 use super::fault::Fault;
 use super::{Options, Report, choose_promotion, run, run_with_promotion};
 
-/// The bugs that the checkers must find. `docs/internals/TESTING.md` names the tests of the others.
+/// The bugs that the checkers must find; each of the others has its own test.
 pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
     let others = [
         Bug::VotersIgnoreRacks,
