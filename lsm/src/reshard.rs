@@ -8,7 +8,7 @@ use crate::blob::{
 };
 use crate::engine::{SEQ_GAP, create_dir};
 use crate::env::Env;
-use crate::read::{CursorOptions, Seek, TableCursor};
+use crate::read::{CursorOptions, TableCursor};
 use crate::stats::Counters;
 use crate::sums::Sums;
 use crate::table::{Bounds, Table, VirtualTable};
@@ -23,7 +23,6 @@ use crate::{
     TableUid,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -263,7 +262,7 @@ async fn clip_table<E: Env>(
     let accepted = source.accepted_losses.iter().filter(|loss| loss.table == meta.id);
     table.mark_damaged(accepted.map(|loss| loss.offset));
     let bounds = Bounds { first: meta.first.clone(), last: meta.last.clone() };
-    // Each seek reads one block, and as little as possible beyond it.
+    // The seek reads one block, and as little as possible beyond it.
     let options = CursorOptions::compaction().with_max_readahead(0);
     let mut cursor = TableCursor::new(VirtualTable { table: table.clone(), bounds }, options);
     cursor.seek(&range.start).await?;
@@ -271,8 +270,7 @@ async fn clip_table<E: Env>(
     let Some(first) = first.map(|entry| Rc::<[u8]>::from(entry.key)) else { return Ok(None) };
     let last = match &range.end {
         Some(end) if !range.is_before_end(&meta.last) => {
-            cursor.seek(Seek::Backward(Bound::Excluded(end))).await?;
-            cursor.entry().map_or_else(|| first.clone(), |entry| entry.key.into())
+            table.find_key_before(end).await?.map_or_else(|| first.clone(), Rc::from)
         }
         _ => meta.last.clone(),
     };

@@ -5,7 +5,7 @@
 use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_table;
 use coronet_lsm::read::{
-    CursorOptions, MemtableCursor, MergeCursor, RunCursor, Seek, Source, TableCursor, VisibleCursor,
+    CursorOptions, MemtableCursor, MergeCursor, RunCursor, Source, TableCursor, VisibleCursor,
 };
 use coronet_lsm::table::{Bounds, Table, TableWriter, VirtualTable};
 use coronet_lsm::{
@@ -16,7 +16,6 @@ use proptest::prelude::*;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::rc::Rc;
 
 type Model = BTreeMap<(Vec<u8>, Reverse<u64>), Option<Vec<u8>>>;
@@ -117,19 +116,6 @@ fn find_visible_entries(model: &Model, from: &[u8], at: u64) -> Vec<(Vec<u8>, Ve
     shown.collect()
 }
 
-/// Start bounds of a backward seek: the last entry, the last up to `key`, the last before `key`.
-fn list_start_bounds(key: &[u8]) -> [Bound<&[u8]>; 3] {
-    [Bound::Unbounded, Bound::Included(key), Bound::Excluded(key)]
-}
-
-fn is_within(key: &[u8], bound: Bound<&[u8]>) -> bool {
-    match bound {
-        Bound::Unbounded => true,
-        Bound::Included(last) => key <= last,
-        Bound::Excluded(end) => key < end,
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 64, failure_persistence: None, ..Default::default()
@@ -190,70 +176,6 @@ proptest! {
     }
 
     #[test]
-    fn backward_merge_cursor_yields_the_reverse_order(
-        parts in generate_parts(), is_compaction in any::<bool>(),
-        seeks in prop::collection::vec(prop::collection::vec(0u8..4, 0..5), 6),
-    ) {
-        let sim = Sim::new(1);
-        let env = sim.node_env("a");
-        sim.block_on(async {
-            let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
-            let sources = build_sources(&env, &parts, &build_options(is_compaction)).await;
-            let mut merge = MergeCursor::new(sources);
-            for key in &seeks {
-                for bound in list_start_bounds(key) {
-                    merge.seek(Seek::Backward(bound)).await.unwrap();
-                    let inside = all.iter().rev().filter(|((k, _), _)| is_within(k, bound));
-                    for ((key, seq), value) in inside {
-                        assert_eq!(merge.entry(), Some(make_entry(key, seq.0, value)));
-                        merge.advance().await.unwrap();
-                    }
-                    assert!(merge.entry().is_none());
-                    merge.advance().await.unwrap();
-                    assert!(merge.entry().is_none());
-                }
-                // The same cursor can change its direction.
-                merge.seek(key).await.unwrap();
-                for ((key, seq), value) in all.range((key.clone(), Reverse(u64::MAX))..).take(20) {
-                    assert_eq!(merge.entry(), Some(make_entry(key, seq.0, value)));
-                    merge.advance().await.unwrap();
-                }
-            }
-        });
-    }
-
-    #[test]
-    fn backward_visible_cursor_shows_the_same_snapshot(
-        parts in generate_parts(),
-        ats in prop::collection::vec(0u64..210, 4),
-        key in prop::collection::vec(0u8..4, 0..5),
-    ) {
-        let sim = Sim::new(2);
-        let env = sim.node_env("a");
-        sim.block_on(async {
-            let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
-            for at in ats {
-                let sources = build_sources(&env, &parts, &build_options(false)).await;
-                let merge = MergeCursor::new(sources);
-                let mut view = VisibleCursor::new(env.clone(), merge, Seq(at), Millis(0));
-                for bound in list_start_bounds(&key) {
-                    let mut shown = Vec::new();
-                    view.seek(Seek::Backward(bound)).await.unwrap();
-                    while let Some(e) = view.entry() {
-                        assert!(e.kind == EntryKind::Put && e.seq <= Seq(at));
-                        shown.push((e.key.to_vec(), e.value.to_vec()));
-                        view.advance().await.unwrap();
-                    }
-                    let mut expected = find_visible_entries(&all, b"", at);
-                    expected.retain(|(k, _)| is_within(k, bound));
-                    expected.reverse();
-                    assert_eq!(shown, expected);
-                }
-            }
-        });
-    }
-
-    #[test]
     fn run_cursor_respects_the_bounds_of_each_table(
         parts in generate_parts(), first in prop::collection::vec(0u8..4, 0..4),
         last in prop::collection::vec(0u8..4, 0..4), from in prop::collection::vec(0u8..4, 0..5),
@@ -277,20 +199,11 @@ proptest! {
                 parts[3].iter().filter(|((k, _), _)| *k >= first && *k <= last && *k >= from);
             for ((key, seq), value) in inside {
                 assert_eq!(cursor.entry(), Some(make_entry(key, seq.0, value)));
-                cursor.advance().await.unwrap();
+                if !cursor.try_advance().unwrap() {
+                    cursor.load().await.unwrap();
+                }
             }
             assert!(cursor.entry().is_none());
-            for bound in list_start_bounds(&from) {
-                cursor.seek(Seek::Backward(bound)).await.unwrap();
-                let inside = parts[3].iter().rev();
-                let inside =
-                    inside.filter(|((k, _), _)| *k >= first && *k <= last && is_within(k, bound));
-                for ((key, seq), value) in inside {
-                    assert_eq!(cursor.entry(), Some(make_entry(key, seq.0, value)));
-                    cursor.advance().await.unwrap();
-                }
-                assert!(cursor.entry().is_none());
-            }
         });
     }
 }
@@ -325,7 +238,7 @@ fn visible_cursor_ignores_concurrent_writes() {
 }
 
 #[test]
-fn scans_read_ahead_and_bypass_the_cache_in_both_directions() {
+fn scans_read_ahead_and_bypass_the_cache() {
     let sim = Sim::new(6);
     let env = sim.node_env("a");
     let model: Model = (0..2000u32)
@@ -336,20 +249,18 @@ fn scans_read_ahead_and_bypass_the_cache_in_both_directions() {
         let file = &table.table;
         let blocks = file.info().data_bytes / 4096;
         let cache = Rc::new(BlockCache::new(64 << 20));
-        for seek in [Seek::Forward(b""), Seek::Backward(Bound::Unbounded)] {
-            let before = env.disk().stats().reads;
-            let mut cursor = TableCursor::new(table.clone(), CursorOptions::scan(cache.clone()));
-            cursor.seek(seek).await.unwrap();
-            let mut seen = 0;
-            while cursor.entry().is_some() {
-                seen += 1;
-                cursor.advance().await.unwrap();
-            }
-            assert_eq!(seen, 2000);
-            let reads = env.disk().stats().reads - before;
-            assert!(reads <= blocks / 30, "{reads} reads of {blocks} blocks");
+        let before = env.disk().stats().reads;
+        let mut cursor = TableCursor::new(table.clone(), CursorOptions::scan(cache.clone()));
+        cursor.seek(b"").await.unwrap();
+        let mut seen = 0;
+        while cursor.entry().is_some() {
+            seen += 1;
+            cursor.advance().await.unwrap();
         }
-        assert!(cache.stats().bytes < 3 * 8192, "only the first block of each scan is cached");
+        assert_eq!(seen, 2000);
+        let reads = env.disk().stats().reads - before;
+        assert!(reads <= blocks / 30, "{reads} reads of {blocks} blocks");
+        assert!(cache.stats().bytes < 2 * 8192, "only the first block is cached");
     });
 }
 
@@ -368,7 +279,7 @@ fn scans_of_successive_pages_read_a_table_about_once() {
             for start in (0..4000u32).step_by(160) {
                 let mut cursor =
                     TableCursor::new(table.clone(), CursorOptions::scan(cache.clone()));
-                cursor.seek(Seek::Forward(&start.to_be_bytes())).await.unwrap();
+                cursor.seek(&start.to_be_bytes()).await.unwrap();
                 for i in start..start + 160 {
                     assert_eq!(cursor.entry().unwrap().value, to_value(i));
                     cursor.advance().await.unwrap();
@@ -395,20 +306,16 @@ fn damaged_block_stops_a_merge_cursor_with_an_error() {
         env.disk().flip(file.path(), block + 100, 1).unwrap();
         let source = Source::Table(TableCursor::new(table, CursorOptions::compaction()));
         let mut merge = MergeCursor::new(vec![source]);
-        for (seek, reads) in
-            [(Seek::Forward(b""), 51..100), (Seek::Backward(Bound::Unbounded), 100..150)]
-        {
-            merge.seek(seek).await.unwrap();
-            let mut read = 0;
-            let error = loop {
-                assert!(merge.entry().is_some());
-                read += 1;
-                if let Err(error) = merge.advance().await {
-                    break error;
-                }
-            };
-            assert!(reads.contains(&read), "{read}");
-            assert!(error.to_string().contains(&format!("at offset {block}:")), "{error}");
-        }
+        merge.seek(b"").await.unwrap();
+        let mut read = 0;
+        let error = loop {
+            assert!(merge.entry().is_some());
+            read += 1;
+            if let Err(error) = merge.advance().await {
+                break error;
+            }
+        };
+        assert!((51..100).contains(&read), "{read}");
+        assert!(error.to_string().contains(&format!("at offset {block}:")), "{error}");
     });
 }

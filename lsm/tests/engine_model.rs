@@ -4,7 +4,7 @@
 
 use crate::engine_support;
 
-use coronet_lsm::{Options, ScanOptions, ScanRange, WriteBatch};
+use coronet_lsm::{Options, ScanRange, WriteBatch};
 use coronet_sim::{Rng, Sim, SimEnv, for_each_seed};
 use engine_support::{
     TestEngine, collect_entries, draw_policy, make_key, make_revision, make_value, open_engine,
@@ -99,16 +99,7 @@ async fn run_step(
                 .map(|(k, v)| (k.clone(), v.clone()))
                 .collect();
             assert_eq!(collect_entries(engine, range.clone()).await, expected);
-            let backward = ScanOptions::backward(range);
-            let limit = rng.below(20);
-            let limited = collect_entries(engine, backward.clone().limit(limit)).await;
-            let reversed = expected.iter().rev().cloned();
-            assert_eq!(limited, reversed.clone().take(limit as usize).collect::<Vec<_>>());
-            assert_eq!(
-                collect_entries(engine, backward.clone()).await,
-                reversed.collect::<Vec<_>>()
-            );
-            move_scan_randomly(engine, rng, &expected, backward).await;
+            move_scan_randomly(engine, rng, &expected, range).await;
         }
         96..98 => engine.flush().await.unwrap(),
         98 => engine.set_policy(draw_policy(rng)).await.unwrap(),
@@ -116,44 +107,24 @@ async fn run_step(
     }
 }
 
-/// Steps, seeks and reverses a scan at random. `all` holds the entries of its range in order.
+/// Steps and seeks a scan at random. `all` holds the entries of its range in order.
 async fn move_scan_randomly(
     engine: &TestEngine,
     rng: &mut Rng,
     all: &[(Vec<u8>, Vec<u8>)],
-    options: ScanOptions,
+    range: ScanRange,
 ) {
-    let mut scan = engine.scan(options).await.unwrap();
-    // Position in `all`, from 1; 0 and `len + 1` are outside.
-    let mut at = all.len() as i64;
-    let mut is_forward = false;
+    let mut scan = engine.scan(range).await.unwrap();
+    let mut at = 0;
     for _ in 0..40 {
-        let shown = usize::try_from(at - 1).ok().and_then(|at| all.get(at));
-        assert_eq!(scan.entry(), shown.map(|(key, value)| (&key[..], &value[..])));
-        let step = if is_forward { 1 } else { -1 };
-        match rng.below(10) {
-            0 | 1 => {
-                scan.reverse().await.unwrap();
-                is_forward = !is_forward;
-                at -= step;
-            }
-            2 => {
-                let from = make_key(rng.below(320));
-                scan.seek(&from).await.unwrap();
-                at = all.partition_point(|(k, _)| *k < from) as i64 + 1;
-                is_forward = true;
-            }
-            3 => {
-                let from = make_key(rng.below(320));
-                scan.seek_for_prev(&from).await.unwrap();
-                at = all.partition_point(|(k, _)| *k <= from) as i64;
-                is_forward = false;
-            }
-            _ if shown.is_some() => {
-                scan.advance().await.unwrap();
-                at += step;
-            }
-            _ => {}
+        assert_eq!(scan.entry(), all.get(at).map(|(key, value)| (&key[..], &value[..])));
+        if rng.below(5) == 0 {
+            let from = make_key(rng.below(320));
+            scan.seek(&from).await.unwrap();
+            at = all.partition_point(|(k, _)| *k < from);
+        } else {
+            scan.advance().await.unwrap();
+            at += 1;
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::engine_support::{
     TestEngine, collect_entries, list_files, make_key, make_value, open_engine, write_batch,
 };
 use coronet_lsm::env::Env;
-use coronet_lsm::{CachedRead, Error, Options, ScanOptions, ScanRange, WriteBatch};
+use coronet_lsm::{CachedRead, Error, Options, ScanRange, WriteBatch};
 use coronet_sim::{Sim, SimEnv};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -104,10 +104,6 @@ fn reads_skip_an_index_block_whose_loss_was_accepted() {
         let found = engine.multi_get(&(0..KEYS).map(make_key).collect::<Vec<_>>()).await.unwrap();
         assert_eq!(found.iter().flatten().count(), left);
         assert_eq!(collect_entries(&engine, ScanRange::default()).await.len(), left);
-        assert_eq!(
-            collect_entries(&engine, ScanOptions::backward(ScanRange::default())).await.len(),
-            left
-        );
     });
 }
 

@@ -6,7 +6,7 @@ use crate::engine_support::{
 use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_table;
 use coronet_lsm::reshard::link_into;
-use coronet_lsm::{Direction, Engine, Options, ScanOptions, ScanRange, WriteBatch, leaf_of_key};
+use coronet_lsm::{Engine, Options, ScanOptions, ScanRange, WriteBatch, leaf_of_key};
 use coronet_sim::{Rng, Sim, SimEnv, for_each_seed};
 use std::path::Path;
 use std::time::Duration;
@@ -46,12 +46,9 @@ async fn compare_with_full_scan(engine: &TestEngine, rng: &mut Rng) {
         let mut expected = all.clone();
         expected
             .retain(|(key, _)| start <= *key && *key < end && leaves.contains(&leaf_of_key(key)));
-        let forward =
+        let options =
             ScanOptions { range: ScanRange { start, end: Some(end) }, ..select_leaves(&leaves) };
-        assert!(collect_entries(engine, forward.clone()).await == expected, "{forward:?}");
-        expected.reverse();
-        let backward = ScanOptions { direction: Direction::Backward, ..forward };
-        assert!(collect_entries(engine, backward.clone()).await == expected, "{backward:?}");
+        assert!(collect_entries(engine, options.clone()).await == expected, "{options:?}");
     }
 }
 

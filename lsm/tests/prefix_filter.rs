@@ -3,9 +3,7 @@
 
 use crate::engine_support;
 
-use coronet_lsm::{
-    EngineStats, KeyspaceId, KeyspaceOptions, Options, ScanOptions, ScanRange, WriteBatch,
-};
+use coronet_lsm::{EngineStats, KeyspaceId, KeyspaceOptions, Options, ScanRange, WriteBatch};
 use coronet_sim::Sim;
 use engine_support::{TestEngine, collect_entries, open_engine, write_batch};
 use proptest::prelude::*;
@@ -61,7 +59,7 @@ fn generate_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Compares a scan with the map: forward, backward and after seeks.
+/// Compares a scan with the map: in one pass and after seeks.
 async fn check_scan(engine: &TestEngine, model: &Model, range: ScanRange) {
     let expected: Vec<_> = model
         .range(range.start.clone()..)
@@ -69,19 +67,11 @@ async fn check_scan(engine: &TestEngine, model: &Model, range: ScanRange) {
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect();
     assert_eq!(collect_entries(engine, range.clone()).await, expected, "{range:?}");
-    let mut backward = collect_entries(engine, ScanOptions::backward(range.clone())).await;
-    backward.reverse();
-    assert_eq!(backward, expected, "{range:?}");
     let mut scan = engine.scan(range.clone()).await.unwrap();
     for (key, value) in &expected {
         scan.seek(key).await.unwrap();
         assert_eq!(scan.entry(), Some((&key[..], &value[..])), "{range:?}");
-        scan.seek_for_prev(key).await.unwrap();
-        assert_eq!(scan.entry(), Some((&key[..], &value[..])), "{range:?}");
     }
-    scan.seek_for_prev(&range.start).await.unwrap();
-    let first = expected.first().filter(|(key, _)| *key == range.start);
-    assert_eq!(scan.entry().map(|(key, _)| key), first.map(|(key, _)| &key[..]));
 }
 
 async fn run_steps(env: &coronet_sim::SimEnv, steps: Vec<Step>) {
@@ -142,15 +132,13 @@ async fn flush_keys(env: &coronet_sim::SimEnv, engine: &TestEngine, keys: &[&str
     engine.flush().await.unwrap();
 }
 
-/// Scans a prefix forward and backward. Returns the number of keys, and over both scans the number
-/// of SSTables that were skipped and of those whose filter did not exclude the prefix.
+/// Scans a prefix. Returns the number of keys, of SSTables that were skipped, and of those whose
+/// filter did not exclude the prefix.
 async fn measure_scan(engine: &TestEngine, prefix: &str) -> (usize, u64, u64) {
     let before = engine.stats();
     let range = ScanRange::prefix(prefix.as_bytes());
-    let found = collect_entries(engine, range.clone()).await;
+    let found = collect_entries(engine, range).await;
     assert!(found.iter().all(|(key, _)| key.starts_with(prefix.as_bytes())));
-    let backward = collect_entries(engine, ScanOptions::backward(range)).await;
-    assert_eq!(found.len(), backward.len());
     let after = engine.stats();
     let count = |of: fn(&EngineStats) -> u64| of(&after) - of(&before);
     (found.len(), count(|stats| stats.scan_filter_skips), count(|stats| stats.scan_filter_probes))
@@ -172,17 +160,16 @@ fn prefix_scan_skips_tables_without_the_prefix() {
         flush_keys(&env, &engine, &["a", "eve/12", "eve/13", "eve/2", "z"]).await;
         assert_eq!(engine.stats().level_tables[0], 4);
 
-        // Skips and probes count the forward and the backward scan. The SSTable without prefixes is
-        // never skipped, the one with prefixes of 6 bytes only for prefixes of at least that
-        // length.
-        assert_eq!(measure_scan(&engine, "bob/").await, (2, 2, 2));
-        assert_eq!(measure_scan(&engine, "bob/2").await, (1, 2, 2));
-        assert_eq!(measure_scan(&engine, "bob/2x").await, (0, 4, 2));
-        assert_eq!(measure_scan(&engine, "eve/1").await, (3, 2, 2));
-        assert_eq!(measure_scan(&engine, "eve/12").await, (1, 2, 4));
-        assert_eq!(measure_scan(&engine, "dan/").await, (1, 4, 0));
+        // The SSTable without prefixes is never skipped, the one with prefixes of 6 bytes only for
+        // prefixes of at least that length.
+        assert_eq!(measure_scan(&engine, "bob/").await, (2, 1, 1));
+        assert_eq!(measure_scan(&engine, "bob/2").await, (1, 1, 1));
+        assert_eq!(measure_scan(&engine, "bob/2x").await, (0, 2, 1));
+        assert_eq!(measure_scan(&engine, "eve/1").await, (3, 1, 1));
+        assert_eq!(measure_scan(&engine, "eve/12").await, (1, 1, 2));
+        assert_eq!(measure_scan(&engine, "dan/").await, (1, 2, 0));
         assert_eq!(measure_scan(&engine, "cy/").await, (0, 0, 0));
-        assert_eq!(measure_scan(&engine, "cy/-").await, (0, 4, 0));
+        assert_eq!(measure_scan(&engine, "cy/-").await, (0, 2, 0));
         assert_eq!(measure_scan(&engine, "").await, (9, 0, 0));
 
         // Compaction writes prefixes of the current length, also for keys that had none. A scan
@@ -191,17 +178,17 @@ fn prefix_scan_skips_tables_without_the_prefix() {
         compact_all_levels(&engine).await;
         assert_eq!(engine.stats().level_tables.iter().sum::<u64>(), 1);
         let before = engine.stats();
-        assert_eq!(measure_scan(&engine, "cat/").await, (0, 2, 0));
+        assert_eq!(measure_scan(&engine, "cat/").await, (0, 1, 0));
         let after = engine.stats();
         assert_eq!(after.cache_hits + after.cache_misses, before.cache_hits + before.cache_misses);
-        assert_eq!(measure_scan(&engine, "dan/").await, (1, 0, 2));
+        assert_eq!(measure_scan(&engine, "dan/").await, (1, 0, 1));
 
         // An SSTable retains its prefixes when the option changes.
         set_prefix_bytes(&engine, 0).await;
         engine.close().await.unwrap();
         let engine = open_engine(&env, build_options()).await;
-        assert_eq!(measure_scan(&engine, "cat/").await, (0, 2, 0));
-        assert_eq!(measure_scan(&engine, "eve/").await, (4, 0, 2));
+        assert_eq!(measure_scan(&engine, "cat/").await, (0, 1, 0));
+        assert_eq!(measure_scan(&engine, "eve/").await, (4, 0, 1));
         engine.close().await.unwrap();
     });
 }
@@ -229,7 +216,7 @@ fn prefix_scan_skips_tables_within_a_run() {
             let (found, skips, probes) =
                 measure_scan(&engine, &format!("{}/", group * 2 + 100)).await;
             assert_eq!(found, 60);
-            assert!(probes >= 2 && skips <= 2, "{group}: {skips} {probes}");
+            assert!(probes >= 1 && skips <= 1, "{group}: {skips} {probes}");
             // No key has this prefix, which lies between two groups.
             let blocks = |stats: EngineStats| stats.cache_hits + stats.cache_misses;
             let before = blocks(engine.stats());
@@ -251,8 +238,8 @@ fn scan_loads_a_filter_that_is_not_in_memory() {
         let options = Options { cache_bytes: 0, filter_prefix_bytes: 2, ..build_options() };
         let engine = open_engine(&env, options).await;
         flush_keys(&env, &engine, &["a", "z"]).await;
-        assert_eq!(measure_scan(&engine, "k/").await, (0, 2, 0));
-        assert_eq!(engine.stats().metadata_misses, 2);
+        assert_eq!(measure_scan(&engine, "k/").await, (0, 1, 0));
+        assert_eq!(engine.stats().metadata_misses, 1);
         engine.close().await.unwrap();
     });
 }

@@ -115,26 +115,6 @@ fn damaged_block_is_quarantined_and_all_other_keys_are_served() {
         assert!(matches!(stopped, Error::Corruption { .. }), "{stopped}");
         scan.seek(&make_key(quarantined[quarantined.len() - 1] + 2)).await.unwrap();
         while scan.next().await.unwrap().is_some() {}
-        // A backward scan also fails at the range and can continue before it.
-        scan.reverse().await.unwrap();
-        let (stopped, last) = loop {
-            let last = scan.entry().map(|(key, _)| key.to_vec());
-            match scan.advance().await {
-                Ok(()) => assert!(last.is_some(), "the scan skipped quarantined keys"),
-                Err(error) => break (error, last.unwrap()),
-            }
-        };
-        assert!(matches!(stopped, Error::Corruption { .. }), "{stopped}");
-        assert!(last > make_key(quarantined[quarantined.len() - 1]), "the scan stopped too early");
-        scan.seek_for_prev(&make_key(quarantined[0] - 1)).await.unwrap();
-        let mut below = 0;
-        while scan.next().await.unwrap().is_some() {
-            below += 1;
-        }
-        assert!(
-            below > 0 && below <= quarantined[0] + 1,
-            "{below} keys before the quarantined range"
-        );
         engine.close().await.unwrap();
         quarantined
     });

@@ -5,7 +5,7 @@
 use crate::engine_support;
 
 use coronet_lsm::env::{Env, File, OpenMode};
-use coronet_lsm::{CompactionPolicy, ScanOptions, WriteBatch};
+use coronet_lsm::{CompactionPolicy, WriteBatch};
 use coronet_lsm::{EngineStats, KeyspaceId, KeyspaceOptions, Options, ScanRange, SyncMode};
 use coronet_sim::{Sim, SimEnv};
 use engine_support::{DIR, collect_entries, make_key, make_value, open_engine, put_entry};
@@ -124,9 +124,7 @@ fn scan_reads_only_tables_with_keys_in_its_range() {
             let before = engine.stats().block_read_bytes;
             for prefix in ["0", "b", "d", "f"] {
                 let range = ScanRange::prefix(prefix.as_bytes());
-                let backward = ScanOptions::backward(range.clone());
                 assert!(collect_entries(&engine, range).await.is_empty());
-                assert!(collect_entries(&engine, backward).await.is_empty());
             }
             assert_eq!(engine.stats().block_read_bytes, before, "is_compacted: {is_compacted}");
             let found = collect_entries(&engine, ScanRange::prefix(b"c/")).await;

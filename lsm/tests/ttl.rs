@@ -37,9 +37,6 @@ async fn read_key(engine: &TestEngine, key: &[u8]) -> Option<Vec<u8>> {
     let cached = engine.get_cached(key, |value| value.map(<[u8]>::to_vec)).unwrap();
     assert!(matches!(cached, CachedRead::Done(value) if value == found), "the key was just read");
     let all = collect_entries(engine, ScanRange::default()).await;
-    let mut backward = collect_entries(engine, ScanOptions::backward(ScanRange::default())).await;
-    backward.reverse();
-    assert_eq!(backward, all);
     assert_eq!(all.into_iter().find(|(k, _)| k == key).map(|(_, value)| value), found);
     found
 }

@@ -22,7 +22,6 @@ mod entry;
 mod frame;
 mod hash_index;
 mod memory;
-mod reverse_cursor;
 mod search;
 #[cfg(test)]
 mod tests;
@@ -38,7 +37,6 @@ pub(crate) use frame::{
 };
 pub(crate) use hash_index::BlockHashIndex;
 pub(crate) use memory::BlockMemory;
-pub(crate) use reverse_cursor::ReverseBlockCursor;
 pub(crate) use search::SearchResult;
 
 use crate::Seq;

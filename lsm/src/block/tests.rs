@@ -5,7 +5,6 @@ use crate::{EntryKind, EntryRef, Seq, key_hash};
 use proptest::prelude::*;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 const UID: TableUid = TableUid(0x1234_5678_9abc_def0);
 const KEY: BlockKey = BlockKey { uid: UID, offset: 8192 };
@@ -89,24 +88,6 @@ proptest! {
             let found = cursor.seek(block.clone(), &key).unwrap();
             prop_assert_eq!(found, first.is_some());
             prop_assert_eq!(cursor.entry(), first.map(|((k, s), v)| build_entry(k, s.0, v)));
-
-            for bound in [Bound::Included(&key[..]), Bound::Excluded(&key[..]), Bound::Unbounded] {
-                let mut back = ReverseBlockCursor::default();
-                let mut found = back.seek(block.clone(), bound).unwrap();
-                let inside = model.iter().rev().filter(|((k, _), _)| match bound {
-                    Bound::Included(key) => &k[..] <= key,
-                    Bound::Excluded(key) => &k[..] < key,
-                    Bound::Unbounded => true,
-                });
-                for ((key, Reverse(seq)), value) in inside {
-                    prop_assert!(found);
-                    prop_assert_eq!(back.entry(), Some(build_entry(key, *seq, value)));
-                    found = back.advance().unwrap();
-                }
-                prop_assert!(!found);
-                prop_assert_eq!(back.entry(), None);
-                prop_assert!(!back.advance().unwrap());
-            }
         }
     }
 
@@ -131,11 +112,7 @@ proptest! {
             let mut cursor = BlockCursor::default();
             let mut has_entry = cursor.seek_to_first(block.clone());
             while has_entry == Ok(true) { has_entry = cursor.advance(); }
-            let _ = cursor.seek(block.clone(), &key);
-            let mut back = ReverseBlockCursor::default();
-            let mut has_entry = back.seek(block.clone(), Bound::Unbounded);
-            while has_entry == Ok(true) { has_entry = back.advance(); }
-            let _ = back.seek(block, Bound::Excluded(&key));
+            let _ = cursor.seek(block, &key);
         }
     }
 }

@@ -252,8 +252,8 @@ impl<E: Env> Engine<E> {
         self.default_tree.multi_get(keys, self.visible_seq()).await
     }
 
-    /// Ordered scan of what is committed now, forward or backward. Until dropped it holds the
-    /// memtables and SSTables of its snapshot.
+    /// Ascending scan of what is committed now. Until dropped it holds the memtables and SSTables
+    /// of its snapshot.
     pub async fn scan(&self, options: impl Into<ScanOptions>) -> Result<Scan<E>> {
         self.default_tree.scan(options.into(), self.visible_seq()).await
     }

@@ -14,7 +14,6 @@ mod arena;
 mod hash_index;
 mod ordered_index;
 mod reuse;
-mod reverse;
 mod revisions;
 
 use crate::prefetch::{ValuePart, prefetch, prefetch_bytes};

@@ -3,17 +3,8 @@ use crate::key_hash;
 use proptest::prelude::*;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 type Model = BTreeMap<(Vec<u8>, Reverse<u64>), (EntryKind, Vec<u8>)>;
-
-fn is_within(key: &[u8], bound: Bound<&[u8]>) -> bool {
-    match bound {
-        Bound::Included(last) => key <= last,
-        Bound::Excluded(end) => key < end,
-        Bound::Unbounded => true,
-    }
-}
 
 fn put_value(table: &mut Memtable, seq: u64, key: &[u8], value: &[u8]) {
     table.insert(EntryRef { key, seq: Seq(seq), kind: EntryKind::Put, value }, key_hash(key));
@@ -120,17 +111,6 @@ proptest! {
         prop_assert_eq!(collect_entries(&table, table.first()), flat(b""));
         for (key, at) in probes {
             prop_assert_eq!(collect_entries(&table, table.seek(&key)), flat(&key));
-            for bound in [Bound::Included(&key[..]), Bound::Excluded(&key[..]), Bound::Unbounded] {
-                let mut rest = model.keys().rev().map(|(k, _)| k).filter(|k| is_within(k, bound));
-                let newest = table.seek_for_prev(bound);
-                let newest_key = newest.map(|pos| table.entry(pos).key);
-                prop_assert_eq!(newest_key, rest.next().map(|k| &k[..]));
-                let versions = std::iter::successors(newest, |pos| table.older(*pos));
-                let seqs: Vec<u64> = versions.map(|pos| table.entry(pos).seq.0).collect();
-                let last = newest.map(|pos| table.entry(pos).key.to_vec());
-                let of_last = model.keys().filter(|(k, _)| last.as_ref() == Some(k));
-                prop_assert_eq!(seqs, of_last.map(|(_, Reverse(seq))| *seq).collect::<Vec<_>>());
-            }
             let found =
                 table.get(&key, key_hash(&key), Seq(at)).map(|e| (e.seq.0, e.kind, e.value));
             let expected = model.range((key.clone(), Reverse(at))..).next()

@@ -59,7 +59,7 @@ impl<E: Env> CheckpointReader<E> {
         Ok(CheckpointReader { env, dir: dir.into(), cache, versions, memtables })
     }
 
-    /// Starts a forward scan that includes expired values; `None` if the keyspace does not exist.
+    /// Starts a scan that includes expired values; `None` if the keyspace does not exist.
     pub async fn scan(&self, keyspace: KeyspaceId, range: ScanRange) -> Result<Option<Scan<E>>> {
         let Some(version) = self.versions.get(&keyspace) else { return Ok(None) };
         let memtables = self.memtables.get(&keyspace).into_iter();

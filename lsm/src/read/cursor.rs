@@ -1,12 +1,12 @@
 //! Cursors over a memtable and over a sorted run, and the common type of all merge inputs.
 
-use super::{CursorOptions, Direction, Seek, TableCursor};
+use super::{CursorOptions, TableCursor};
 use crate::env::Env;
 use crate::memtable::SnapshotPin;
 use crate::table::{RunTables, Table, VirtualTable};
 use crate::{EntryKind, EntryRef, Memtable, Pos, Result, Seq};
 use std::cell::RefCell;
-use std::ops::{Bound, Range};
+use std::ops::Range;
 use std::rc::Rc;
 
 /// All versions in a memtable. Copies the current entry, because the memtable may be written while
@@ -14,10 +14,7 @@ use std::rc::Rc;
 pub struct MemtableCursor {
     memtable: Rc<RefCell<Memtable>>,
     _pin: Option<SnapshotPin>,
-    direction: Direction,
     pos: Option<Pos>,
-    /// Versions of the current key that a backward cursor has yet to return, newest first.
-    newer: Vec<Pos>,
     seq: Seq,
     kind: EntryKind,
     key: Vec<u8>,
@@ -30,9 +27,7 @@ impl MemtableCursor {
         MemtableCursor {
             memtable,
             _pin: None,
-            direction: Direction::Forward,
             pos: None,
-            newer: Vec::new(),
             seq: Seq(0),
             kind: EntryKind::Delete,
             key: Vec::new(),
@@ -46,17 +41,9 @@ impl MemtableCursor {
         MemtableCursor { _pin: Some(pin), ..Self::new(memtable) }
     }
 
-    /// Positions the cursor and sets the direction of the following steps.
-    pub fn seek<'a>(&mut self, seek: impl Into<Seek<'a>>) {
-        let seek = seek.into();
-        self.direction = seek.direction();
-        let pos = match seek {
-            Seek::Forward(key) => self.memtable.borrow().seek(key),
-            Seek::Backward(bound) => {
-                let newest = self.memtable.borrow().seek_for_prev(bound);
-                self.queue_versions(newest)
-            }
-        };
+    /// Moves to the first entry at or after `key`.
+    pub fn seek(&mut self, key: &[u8]) {
+        let pos = self.memtable.borrow().seek(key);
         self.move_to(pos);
     }
 
@@ -69,24 +56,8 @@ impl MemtableCursor {
     /// Moves to the next entry.
     pub fn advance(&mut self) {
         let Some(pos) = self.pos else { return };
-        let next = match self.direction {
-            Direction::Forward => self.memtable.borrow().next(pos),
-            Direction::Backward => self.newer.pop().or_else(|| {
-                let before = Bound::Excluded(&self.key[..]);
-                let newest = self.memtable.borrow().seek_for_prev(before);
-                self.queue_versions(newest)
-            }),
-        };
+        let next = self.memtable.borrow().next(pos);
         self.move_to(next);
-    }
-
-    /// Returns the oldest version of the key whose newest version is given, and queues the others
-    /// in `newer`.
-    fn queue_versions(&mut self, newest: Option<Pos>) -> Option<Pos> {
-        let memtable = self.memtable.borrow();
-        self.newer.clear();
-        self.newer.extend(std::iter::successors(newest, |pos| memtable.older(*pos)));
-        self.newer.pop()
     }
 
     fn move_to(&mut self, pos: Option<Pos>) {
@@ -110,23 +81,15 @@ pub struct RunCursor<E: Env> {
     /// The tables to read.
     selected: Range<usize>,
     options: CursorOptions,
-    direction: Direction,
     current: Option<TableCursor<E>>,
-    /// Tables not opened yet: taken from the start forward, from the end backward.
+    /// Tables not opened yet.
     tables_left: Range<usize>,
 }
 
 impl<E: Env> RunCursor<E> {
     /// Creates a cursor that has no entry until the first seek.
     pub fn new(tables: Rc<dyn RunTables<E>>, options: CursorOptions) -> Self {
-        RunCursor {
-            selected: 0..tables.count(),
-            tables,
-            options,
-            direction: Direction::Forward,
-            current: None,
-            tables_left: 0..0,
-        }
+        RunCursor { selected: 0..tables.count(), tables, options, current: None, tables_left: 0..0 }
     }
 
     /// Reads only the tables with these indexes.
@@ -134,22 +97,11 @@ impl<E: Env> RunCursor<E> {
         RunCursor { selected: tables, ..self }
     }
 
-    /// Positions the cursor and sets the direction of the following steps.
-    pub async fn seek<'a>(&mut self, seek: impl Into<Seek<'a>>) -> Result<()> {
-        let seek = seek.into();
+    /// Moves to the first entry at or after `key`.
+    pub async fn seek(&mut self, key: &[u8]) -> Result<()> {
         self.current = None;
-        self.direction = seek.direction();
-        self.tables_left = match self.direction {
-            Direction::Forward => {
-                let start = self.partition_point(|table| seek.is_past(table.largest()));
-                start..self.selected.end
-            }
-            Direction::Backward => {
-                let end = self.partition_point(|table| !seek.is_past(table.smallest()));
-                self.selected.start..end
-            }
-        };
-        if !self.open_next_table(seek)? {
+        self.tables_left = self.partition_point(|table| table.largest() < key)..self.selected.end;
+        if !self.open_next_table(key)? {
             self.load().await?;
         }
         Ok(())
@@ -187,37 +139,26 @@ impl<E: Env> RunCursor<E> {
         if current.entry().is_some() {
             return Ok(true);
         }
-        self.open_next_table(Seek::to_first(self.direction))
+        self.open_next_table(&[])
     }
 
     /// Completes a step that needs I/O.
     pub async fn load(&mut self) -> Result<()> {
         while let Some(current) = &mut self.current {
             current.load().await?;
-            if current.entry().is_some() || self.open_next_table(Seek::to_first(self.direction))? {
+            if current.entry().is_some() || self.open_next_table(&[])? {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Moves to the next entry.
-    pub async fn advance(&mut self) -> Result<()> {
-        if !self.try_advance()? {
-            self.load().await?;
-        }
-        Ok(())
-    }
-
     /// Opens tables until one has an entry or none is left; false if that needs I/O.
-    fn open_next_table(&mut self, seek: Seek<'_>) -> Result<bool> {
-        while let Some(next) = match self.direction {
-            Direction::Forward => self.tables_left.next(),
-            Direction::Backward => self.tables_left.next_back(),
-        } {
+    fn open_next_table(&mut self, key: &[u8]) -> Result<bool> {
+        while let Some(next) = self.tables_left.next() {
             let Some(table) = self.tables.get(next) else { break };
             let mut cursor = TableCursor::new(table.clone(), self.options.clone());
-            let is_loaded = cursor.try_seek(seek)?;
+            let is_loaded = cursor.try_seek(key)?;
             let has_entry = cursor.entry().is_some();
             self.current = Some(cursor);
             if !is_loaded || has_entry {
@@ -240,15 +181,15 @@ pub enum Source<E: Env> {
 }
 
 impl<E: Env> Source<E> {
-    /// Positions the cursor and sets the direction of the following steps.
-    pub async fn seek<'a>(&mut self, seek: impl Into<Seek<'a>>) -> Result<()> {
+    /// Moves to the first entry at or after `key`.
+    pub async fn seek(&mut self, key: &[u8]) -> Result<()> {
         match self {
             Source::Memtable(cursor) => {
-                cursor.seek(seek);
+                cursor.seek(key);
                 Ok(())
             }
-            Source::Table(cursor) => cursor.seek(seek).await,
-            Source::Run(cursor) => cursor.seek(seek).await,
+            Source::Table(cursor) => cursor.seek(key).await,
+            Source::Run(cursor) => cursor.seek(key).await,
         }
     }
 

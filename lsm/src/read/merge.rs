@@ -1,7 +1,7 @@
 //! Merges sorted inputs into one.
 
+use super::Source;
 use super::loser_tree::LoserTree;
-use super::{Direction, Seek, Source};
 use crate::env::Env;
 use crate::table::Table;
 use crate::{EntryRef, Result};
@@ -10,10 +10,9 @@ use std::cmp::Ordering;
 use std::rc::Rc;
 
 /// All versions of all sources: ascending by key, newest version of a key first. The same version
-/// in several sources comes in the order of the sources. Backward reverses the whole order.
+/// in several sources comes in the order of the sources.
 pub struct MergeCursor<E: Env> {
     sources: Vec<Source<E>>,
-    direction: Direction,
     order: LoserTree,
     needs_load: bool,
 }
@@ -21,22 +20,15 @@ pub struct MergeCursor<E: Env> {
 impl<E: Env> MergeCursor<E> {
     /// Creates a cursor that has no entry until the first seek.
     pub fn new(sources: Vec<Source<E>>) -> Self {
-        MergeCursor {
-            direction: Direction::Forward,
-            order: LoserTree::new(sources.len()),
-            needs_load: false,
-            sources,
-        }
+        MergeCursor { order: LoserTree::new(sources.len()), needs_load: false, sources }
     }
 
     /// Moves all sources, which read from disk concurrently.
-    pub async fn seek<'a>(&mut self, seek: impl Into<Seek<'a>>) -> Result<()> {
-        let seek = seek.into();
+    pub async fn seek(&mut self, key: &[u8]) -> Result<()> {
         self.needs_load = false;
-        self.direction = seek.direction();
-        let seeks = self.sources.iter_mut().map(|source| source.seek(seek));
+        let seeks = self.sources.iter_mut().map(|source| source.seek(key));
         futures_util::future::try_join_all(seeks).await?;
-        self.order.rebuild(|a, b| is_before(&self.sources, self.direction, a, b));
+        self.order.rebuild(|a, b| is_before(&self.sources, a, b));
         Ok(())
     }
 
@@ -71,7 +63,7 @@ impl<E: Env> MergeCursor<E> {
             self.needs_load = true;
             return Ok(false);
         }
-        self.order.replay(first, |a, b| is_before(&self.sources, self.direction, a, b));
+        self.order.replay(first, |a, b| is_before(&self.sources, a, b));
         Ok(true)
     }
 
@@ -81,7 +73,7 @@ impl<E: Env> MergeCursor<E> {
             let first = self.order.winner();
             self.sources[first].load().await?;
             self.needs_load = false;
-            self.order.replay(first, |a, b| is_before(&self.sources, self.direction, a, b));
+            self.order.replay(first, |a, b| is_before(&self.sources, a, b));
         }
         Ok(())
     }
@@ -96,7 +88,7 @@ impl<E: Env> MergeCursor<E> {
 }
 
 /// Whether source `a` comes before source `b`. Sources at their end come last.
-fn is_before<E: Env>(sources: &[Source<E>], direction: Direction, a: usize, b: usize) -> bool {
+fn is_before<E: Env>(sources: &[Source<E>], a: usize, b: usize) -> bool {
     let (left, right) = match (sources[a].entry(), sources[b].entry()) {
         (Some(left), Some(right)) => (left, right),
         (Some(_), None) => return true,
@@ -108,5 +100,5 @@ fn is_before<E: Env>(sources: &[Source<E>], direction: Direction, a: usize, b: u
         Ordering::Equal => (right.seq, a).cmp(&(left.seq, b)),
         order => order,
     };
-    order == if direction == Direction::Forward { Ordering::Less } else { Ordering::Greater }
+    order.is_lt()
 }

@@ -7,10 +7,9 @@
 //! visible version of each key ([`VisibleCursor`]). It holds the memtables and the version that
 //! were current when it started, so it sees one point in time.
 //!
-//! All cursors have the same methods. `seek` moves to a position and sets the direction ([`Seek`]);
+//! All cursors ascend and have the same methods. `seek` moves to the first entry at or after a key;
 //! `entry` borrows the current entry and is `None` at the end; `try_advance` moves on and returns
-//! false if that needs I/O, which `load` then completes; `advance` does both. Backward, entries
-//! come in exactly the reverse order: descending by key, oldest version of a key first.
+//! false if that needs I/O, which `load` then completes; `advance`, where it exists, does both.
 //!
 //! After an error the position of a cursor is undefined until the next `seek`.
 
@@ -25,7 +24,6 @@ mod loser_tree;
 mod merge;
 mod range;
 mod scan;
-mod seek;
 mod table_cursor;
 mod view;
 
@@ -40,6 +38,5 @@ pub use merge::MergeCursor;
 pub use range::ScanRange;
 pub(crate) use scan::open_run_source;
 pub use scan::{Scan, ScanOptions};
-pub use seek::{Direction, Seek};
 pub use table_cursor::TableCursor;
 pub use view::VisibleCursor;

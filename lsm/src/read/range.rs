@@ -1,6 +1,5 @@
 //! The key range of a scan.
 
-use super::Direction;
 use crate::env::Env;
 use crate::prefix::measure_common_prefix;
 use crate::version::Run;
@@ -49,14 +48,6 @@ impl ScanRange {
         };
         let more = if is_successor { 1 + count_leading_ff(&self.start[common + 1..]) } else { 0 };
         &self.start[..common + more]
-    }
-
-    /// Whether a scan that started inside the range is still inside at `key`.
-    pub(super) fn is_inside(&self, direction: Direction, key: &[u8]) -> bool {
-        match direction {
-            Direction::Forward => self.is_before_end(key),
-            Direction::Backward => *self.start <= *key,
-        }
     }
 
     pub(crate) fn is_before_end(&self, key: &[u8]) -> bool {

@@ -1,8 +1,8 @@
 //! Ordered scans of one point in time.
 
 use super::{
-    CheckpointReader, CursorOptions, Direction, MemtableCursor, MergeCursor, RunCursor, ScanRange,
-    Seek, Source, TableCursor, VisibleCursor,
+    CheckpointReader, CursorOptions, MemtableCursor, MergeCursor, RunCursor, ScanRange, Source,
+    TableCursor, VisibleCursor,
 };
 use crate::blob::Caching;
 use crate::engine::KeyspaceTree;
@@ -16,15 +16,11 @@ use std::ops::{Bound, Range};
 use std::path::Path;
 use std::rc::Rc;
 
-/// Range, direction and limit of a scan.
+/// Which entries a scan returns.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ScanOptions {
     /// The default covers all keys.
     pub range: ScanRange,
-    /// A forward scan starts at the first key of the range, a backward scan at the last.
-    pub direction: Direction,
-    /// Maximum number of entries to return; `None` for all.
-    pub limit: Option<u64>,
     /// Returns what is left of quarantined keys instead of failing: perhaps nothing, an older
     /// version, or a value that was deleted.
     pub include_quarantined: bool,
@@ -38,26 +34,13 @@ pub struct ScanOptions {
     pub prefer_heads: bool,
 }
 
-impl ScanOptions {
-    /// The whole range in descending order.
-    pub fn backward(range: ScanRange) -> Self {
-        ScanOptions { range, direction: Direction::Backward, ..ScanOptions::default() }
-    }
-
-    /// Returns at most `entries`.
-    pub fn limit(self, entries: u64) -> Self {
-        ScanOptions { limit: Some(entries), ..self }
-    }
-}
-
 impl From<ScanRange> for ScanOptions {
-    /// The whole range in ascending order.
     fn from(range: ScanRange) -> Self {
         ScanOptions { range, ..ScanOptions::default() }
     }
 }
 
-/// An ordered scan of the point in time at which it was created.
+/// An ascending scan of the point in time at which it was created.
 ///
 /// The scan holds the memtables and SSTables of that time, so drop it when done.
 pub struct Scan<E: Env> {
@@ -69,9 +52,6 @@ pub struct Scan<E: Env> {
     omitted_bytes: usize,
     cache: Rc<BlockCache>,
     range: ScanRange,
-    direction: Direction,
-    /// Entries that may still be returned.
-    remaining: u64,
     /// Values that have expired at this time are not returned.
     now: Millis,
     version: Rc<Version<E>>,
@@ -98,15 +78,13 @@ impl<E: Env> Scan<E> {
             omitted_bytes: 0,
             cache: reader.cache.clone(),
             range,
-            direction: Direction::Forward,
-            remaining: u64::MAX,
             now,
             version,
             dir: reader.dir.clone(),
             scrubber: Rc::default(),
             is_unfiltered: false,
         };
-        scan.seek_to_first(Direction::Forward).await?;
+        scan.seek(&[]).await?;
         Ok(scan)
     }
 
@@ -120,7 +98,10 @@ impl<E: Env> Scan<E> {
 
     /// The current key and value; `None` at the end.
     pub fn entry(&self) -> Option<(&[u8], &[u8])> {
-        if self.remaining > 0 { self.entry_in_range() } else { None }
+        let entry = self.cursor.entry()?;
+        let is_blob = entry.kind == EntryKind::Blob;
+        let value = if is_blob { self.blob.as_deref()? } else { entry.visible(self.now)? };
+        self.range.is_before_end(entry.key).then_some((entry.key, value))
     }
 
     /// Whether the current entry has expired by `now`; see [`ScanOptions::include_expired`].
@@ -139,13 +120,11 @@ impl<E: Env> Scan<E> {
     }
 
     /// An inclusive lower bound of the keys that follow the range; `None` if there are none. Reads
-    /// nothing, and exceeds the end of the range only once a forward scan has reached it.
+    /// nothing, and exceeds the end of the range only once the scan has reached it.
     pub fn bound_later_keys(&self) -> Option<&[u8]> {
         let end = self.range.end.as_deref()?;
-        let is_informed = self.is_unfiltered
-            && self.quarantine().len() == 0
-            && self.direction == Direction::Forward
-            && self.cursor.is_settled();
+        let is_informed =
+            self.is_unfiltered && self.quarantine().len() == 0 && self.cursor.is_settled();
         if !is_informed {
             return Some(end);
         }
@@ -155,18 +134,10 @@ impl<E: Env> Scan<E> {
         unopened.map(|live| live.smallest()).chain(reached).min().map(|key| key.max(end))
     }
 
-    /// The current entry, even if the limit is reached.
-    fn entry_in_range(&self) -> Option<(&[u8], &[u8])> {
-        let entry = self.cursor.entry()?;
-        let is_blob = entry.kind == EntryKind::Blob;
-        let value = if is_blob { self.blob.as_deref()? } else { entry.visible(self.now)? };
-        self.range.is_inside(self.direction, entry.key).then_some((entry.key, value))
-    }
-
     /// The current key, even if its blob is not read yet.
     fn key_in_range(&self) -> Option<&[u8]> {
         let key = self.cursor.entry()?.key;
-        self.range.is_inside(self.direction, key).then_some(key)
+        self.range.is_before_end(key).then_some(key)
     }
 
     /// Reads the value of the current entry if it is a blob.
@@ -193,72 +164,22 @@ impl<E: Env> Scan<E> {
     /// Moves to the next entry.
     pub async fn advance(&mut self) -> Result<()> {
         let Some((key, _)) = self.entry() else { return Ok(()) };
-        if self.remaining == 1 {
-            self.remaining = 0;
-            return Ok(());
-        }
         let previous_key = (self.quarantine().len() > 0).then(|| key.to_vec());
         self.blob = None;
         self.cursor.advance().await.inspect_err(|error| self.scrubber.report_damage(error))?;
-        self.remaining -= 1;
-        match (previous_key, self.direction) {
-            (None, _) => {}
-            (Some(mut key), Direction::Forward) => {
-                key.push(0);
-                self.check_quarantine(Seek::Forward(&key))?;
-            }
-            (Some(key), Direction::Backward) => {
-                self.check_quarantine(Seek::Backward(Bound::Excluded(&key)))?;
-            }
+        if let Some(mut key) = previous_key {
+            key.push(0);
+            self.check_quarantine(&key)?;
         }
         self.load_blob().await
     }
 
-    /// Continues forward from the first key at or after `key`, within the range.
+    /// Continues from the first key at or after `key`, within the range.
     pub async fn seek(&mut self, key: &[u8]) -> Result<()> {
         let from = key.max(&self.range.start[..]).to_vec();
-        self.seek_to(Seek::Forward(&from)).await
-    }
-
-    /// Continues backward from the last key at or before `key`, within the range.
-    pub async fn seek_for_prev(&mut self, key: &[u8]) -> Result<()> {
-        let end = self.range.end.clone();
-        match end.as_deref() {
-            Some(end) if end <= key => self.seek_to(Seek::Backward(Bound::Excluded(end))).await,
-            _ => self.seek_to(Seek::Backward(Bound::Included(key))).await,
-        }
-    }
-
-    /// Reverses the direction. Continues with the neighbor of the current entry, or at the end with
-    /// the last entry returned. Costs as much as a seek.
-    pub async fn reverse(&mut self) -> Result<()> {
-        let key = self.entry_in_range().map(|(key, _)| key.to_vec());
-        match (self.direction, key) {
-            (Direction::Forward, Some(key)) => {
-                self.seek_to(Seek::Backward(Bound::Excluded(&key))).await
-            }
-            (Direction::Backward, Some(key)) => self.seek(&[&key[..], &[0]].concat()).await,
-            (Direction::Forward, None) => self.seek_to_first(Direction::Backward).await,
-            (Direction::Backward, None) => self.seek_to_first(Direction::Forward).await,
-        }
-    }
-
-    /// Moves to the first entry of the range in `direction`.
-    async fn seek_to_first(&mut self, direction: Direction) -> Result<()> {
-        match direction {
-            Direction::Forward => self.seek(&[]).await,
-            Direction::Backward => {
-                let range = self.range.clone();
-                self.seek_to(Seek::Backward(range.end_bound())).await
-            }
-        }
-    }
-
-    async fn seek_to(&mut self, seek: Seek<'_>) -> Result<()> {
-        self.direction = seek.direction();
         self.blob = None;
-        self.cursor.seek(seek).await.inspect_err(|error| self.scrubber.report_damage(error))?;
-        self.check_quarantine(seek)?;
+        self.cursor.seek(&from).await.inspect_err(|error| self.scrubber.report_damage(error))?;
+        self.check_quarantine(&from)?;
         self.load_blob().await
     }
 
@@ -267,12 +188,8 @@ impl<E: Env> Scan<E> {
     }
 
     /// Fails if a key between `from` and the current entry may be lost.
-    fn check_quarantine(&self, from: Seek<'_>) -> Result<()> {
-        let found = self.key_in_range();
-        let (from, to) = match from {
-            Seek::Forward(from) => (from, found.map_or(self.range.end_bound(), Bound::Included)),
-            Seek::Backward(to) => (found.unwrap_or(&self.range.start), to),
-        };
+    fn check_quarantine(&self, from: &[u8]) -> Result<()> {
+        let to = self.key_in_range().map_or(self.range.end_bound(), Bound::Included);
         self.quarantine().check_range(&self.dir, from, to)
     }
 }
@@ -298,15 +215,13 @@ impl<E: Env> KeyspaceTree<E> {
             omitted_bytes: 0,
             cache: self.cache.clone(),
             range: options.range,
-            direction: options.direction,
-            remaining: options.limit.unwrap_or(u64::MAX),
             now,
             version,
             dir: self.dir().into(),
             scrubber: self.scrubber.clone(),
             is_unfiltered: pruning.skips == 0 && options.leaves.is_none(),
         };
-        scan.seek_to_first(options.direction).await?;
+        scan.seek(&[]).await?;
         let micros = self.env.now().since(started_at).as_micros();
         self.stats.update(|stats| {
             stats.scans += 1;

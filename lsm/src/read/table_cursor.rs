@@ -1,11 +1,11 @@
 //! A cursor over one SSTable, with readahead.
 
-use super::{CursorOptions, Direction, Seek};
-use crate::block::{Block, BlockCursor, Damage, ReverseBlockCursor};
+use super::CursorOptions;
+use crate::block::{Block, BlockCursor, Damage};
 use crate::env::{Env, PAGE_BYTES};
 use crate::table::{BlockSpan, Index, Table, VirtualTable};
 use crate::{EntryRef, Error, LeafMask, Result};
-use std::ops::{Bound, Range};
+use std::ops::Range;
 use std::rc::Rc;
 
 /// First readahead of a scan; it doubles with each read.
@@ -15,11 +15,8 @@ const INITIAL_READAHEAD_BYTES: usize = 16 << 10;
 pub struct TableCursor<E: Env> {
     table: VirtualTable<E>,
     options: CursorOptions,
-    direction: Direction,
-    /// Position in the current block if the direction is forward, otherwise empty.
-    forward: BlockCursor,
-    /// Position in the current block if the direction is backward, otherwise empty.
-    backward: ReverseBlockCursor,
+    /// Position in the current block.
+    in_block: BlockCursor,
     /// The current index block, to which `block`, `blocks_left` and `span` refer. The top-level
     /// index until one is entered.
     index: Rc<Index>,
@@ -29,14 +26,13 @@ pub struct TableCursor<E: Env> {
     index_blocks_left: Range<usize>,
     /// Position of the current data block in `index`.
     block: usize,
-    /// Blocks within the bounds not entered yet: taken from the start forward, from the end
-    /// backward.
+    /// Blocks within the bounds not entered yet.
     blocks_left: Range<usize>,
     span: Option<BlockSpan>,
     /// Size of the next read; zero for one block through the cache.
     readahead: usize,
-    /// Target of the last seek, until its block is entered.
-    target: Option<Target>,
+    /// Key of the last seek, raised to the lower bound, until its block is entered.
+    target: Option<Vec<u8>>,
     needs_load: bool,
     is_warm: bool,
 }
@@ -52,14 +48,6 @@ impl<E: Env> Drop for TableCursor<E> {
     }
 }
 
-/// A position within the bounds.
-#[derive(Debug, Default)]
-struct Target {
-    key: Vec<u8>,
-    /// Whether a backward seek includes the entries of `key` itself.
-    is_inclusive: bool,
-}
-
 impl<E: Env> TableCursor<E> {
     /// Creates a cursor that has no entry until the first seek.
     pub fn new(table: VirtualTable<E>, options: CursorOptions) -> Self {
@@ -69,9 +57,7 @@ impl<E: Env> TableCursor<E> {
             index_blocks_left: 0..0,
             table,
             options,
-            direction: Direction::Forward,
-            forward: BlockCursor::default(),
-            backward: ReverseBlockCursor::default(),
+            in_block: BlockCursor::default(),
             block: 0,
             blocks_left: 0..0,
             span: None,
@@ -82,66 +68,39 @@ impl<E: Env> TableCursor<E> {
         }
     }
 
-    /// Positions the cursor and sets the direction of the following steps.
-    pub async fn seek<'a>(&mut self, seek: impl Into<Seek<'a>>) -> Result<()> {
-        if !self.try_seek(seek)? {
+    /// Moves to the first entry at or after `key`.
+    pub async fn seek(&mut self, key: &[u8]) -> Result<()> {
+        if !self.try_seek(key)? {
             self.load().await?;
         }
         Ok(())
     }
 
     /// [`TableCursor::seek`] without I/O. If it returns false, call [`TableCursor::load`].
-    pub fn try_seek<'a>(&mut self, seek: impl Into<Seek<'a>>) -> Result<bool> {
-        let seek = seek.into();
+    pub fn try_seek(&mut self, key: &[u8]) -> Result<bool> {
         let mut target = self.target.take().unwrap_or_default();
-        target.key.clear();
-        let bounds = &self.table.bounds;
-        match seek {
-            Seek::Forward(key) => {
-                target.key.extend_from_slice(key.max(&*bounds.first));
-            }
-            Seek::Backward(bound) => {
-                let last = &*bounds.last;
-                let (key, is_inclusive) = match bound {
-                    Bound::Included(key) if key < last => (key, true),
-                    Bound::Excluded(key) if key <= last => (key, false),
-                    _ => (last, true),
-                };
-                target.key.extend_from_slice(key);
-                target.is_inclusive = is_inclusive;
-            }
-        }
+        key.max(&*self.table.bounds.first).clone_into(&mut target);
         self.target = Some(target);
-        self.direction = seek.direction();
         self.index_blocks_left = self.select_blocks(self.table.file().top_index());
         self.blocks_left = 0..0;
         self.readahead = if self.options.cache.is_some() { 0 } else { self.options.max_readahead };
-        self.leave_block();
+        self.in_block.clear();
         self.enter_next_block()
     }
 
-    /// The blocks of `index` between the target and the bound ahead.
+    /// The blocks of `index` between the target and the upper bound.
     fn select_blocks(&self, index: &Index) -> Range<usize> {
         let bounds = &self.table.bounds;
-        match (self.direction, &self.target) {
-            (_, None) => self.table.blocks(index),
-            (Direction::Forward, Some(target)) => {
-                index.find_block(&target.key)..index.find_block_after(&bounds.last, true)
-            }
-            (Direction::Backward, Some(target)) => {
-                index.find_block(&bounds.first)
-                    ..index.find_block_after(&target.key, target.is_inclusive)
-            }
+        match &self.target {
+            Some(target) => index.find_block(target)..index.find_block_after(&bounds.last, true),
+            None => self.table.blocks(index),
         }
     }
 
     /// The current entry; `None` at the end or while a step waits for I/O.
     #[inline]
     pub fn entry(&self) -> Option<EntryRef<'_>> {
-        match self.direction {
-            Direction::Forward => self.forward.entry(),
-            Direction::Backward => self.backward.entry(),
-        }
+        self.in_block.entry()
     }
 
     pub(crate) fn table(&self) -> &Rc<Table<E>> {
@@ -161,11 +120,7 @@ impl<E: Env> TableCursor<E> {
         if self.entry().is_none() {
             return Ok(true);
         }
-        let advanced = match self.direction {
-            Direction::Forward => self.forward.advance(),
-            Direction::Backward => self.backward.advance(),
-        };
-        if advanced.map_err(|what| self.describe_damage(what))? {
+        if self.in_block.advance().map_err(|what| self.describe_damage(what))? {
             self.end_outside_bounds();
             return Ok(true);
         }
@@ -179,7 +134,7 @@ impl<E: Env> TableCursor<E> {
             let parked = self.take_parked_span();
             match &self.options.cache {
                 cache if self.blocks_left.is_empty() => {
-                    let n = self.direction.peek_position(&self.index_blocks_left);
+                    let n = self.index_blocks_left.start;
                     let index = match cache {
                         Some(_) => table.load_index(n).await?,
                         None => table.read_index(n).await?,
@@ -196,7 +151,8 @@ impl<E: Env> TableCursor<E> {
                 }
                 Some(cache) if self.readahead == 0 => {
                     let cache = cache.clone();
-                    let block = table.load_block(&cache, &self.index, self.next_block()).await?;
+                    let block =
+                        table.load_block(&cache, &self.index, self.blocks_left.start).await?;
                     self.readahead = INITIAL_READAHEAD_BYTES;
                     self.needs_load = false;
                     if self.enter_block(block)? {
@@ -204,7 +160,7 @@ impl<E: Env> TableCursor<E> {
                     }
                 }
                 _ => {
-                    let next = self.next_block();
+                    let next = self.blocks_left.start;
                     let span = match table.read_blocks(&self.index, self.plan_span()).await {
                         // Perhaps only a later block is unreadable. Reading restarts with single
                         // blocks, because a bad sector takes long to fail.
@@ -234,14 +190,9 @@ impl<E: Env> TableCursor<E> {
         Ok(())
     }
 
-    /// The next block to enter; there must be one left.
-    fn next_block(&self) -> usize {
-        self.direction.peek_position(&self.blocks_left)
-    }
-
     /// Enters the next index block.
     fn enter_index(&mut self, index: Rc<Index>) {
-        self.direction.pop_position(&mut self.index_blocks_left);
+        self.index_blocks_left.start += 1;
         self.blocks_left = self.select_blocks(&index);
         if index.offset(0) != self.index.offset(0) {
             self.span = None;
@@ -251,10 +202,10 @@ impl<E: Env> TableCursor<E> {
 
     /// Enters or skips the next index block; false if that needs I/O.
     fn try_enter_index(&mut self) -> bool {
-        let n = self.direction.peek_position(&self.index_blocks_left);
+        let n = self.index_blocks_left.start;
         let table = self.table.file();
         if self.is_skipped(table.top_index(), n) {
-            self.direction.pop_position(&mut self.index_blocks_left);
+            self.index_blocks_left.start += 1;
             return true;
         }
         if self.options.leaves.is_some() {
@@ -277,9 +228,9 @@ impl<E: Env> TableCursor<E> {
                 self.needs_load = true;
                 return Ok(false);
             }
-            let next = self.next_block();
+            let next = self.blocks_left.start;
             if !self.is_selected(next) {
-                self.direction.pop_position(&mut self.blocks_left);
+                self.blocks_left.start += 1;
                 continue;
             }
             let Some(block) = self.find_block_in_memory(next)? else {
@@ -290,7 +241,7 @@ impl<E: Env> TableCursor<E> {
                 return Ok(true);
             }
         }
-        self.leave_block();
+        self.in_block.clear();
         self.span = None;
         Ok(true)
     }
@@ -310,7 +261,7 @@ impl<E: Env> TableCursor<E> {
 
     fn take_parked_span(&self) -> Option<BlockSpan> {
         let cache = self.options.cache.as_ref().filter(|_| !self.blocks_left.is_empty())?;
-        cache.parked.take(self.table().block_key(&self.index, 0), self.next_block())
+        cache.parked.take(self.table().block_key(&self.index, 0), self.blocks_left.start)
     }
 
     fn find_block_in_memory(&self, i: usize) -> Result<Option<Block>> {
@@ -325,19 +276,12 @@ impl<E: Env> TableCursor<E> {
 
     /// Enters the next block; false if it has no entry at or after the target.
     fn enter_block(&mut self, block: Block) -> Result<bool> {
-        self.block = self.next_block();
-        self.direction.pop_position(&mut self.blocks_left);
+        self.block = self.blocks_left.start;
+        self.blocks_left.start += 1;
         self.is_warm = self.is_in_warm_cache();
-        let found = match (self.direction, &self.target) {
-            (Direction::Forward, Some(target)) => self.forward.seek(block, &target.key),
-            (Direction::Forward, None) => self.forward.seek_to_first(block),
-            (Direction::Backward, Some(Target { key, is_inclusive: true })) => {
-                self.backward.seek(block, Bound::Included(key))
-            }
-            (Direction::Backward, Some(Target { key, .. })) => {
-                self.backward.seek(block, Bound::Excluded(key))
-            }
-            (Direction::Backward, None) => self.backward.seek(block, Bound::Unbounded),
+        let found = match &self.target {
+            Some(target) => self.in_block.seek(block, target),
+            None => self.in_block.seek_to_first(block),
         };
         let found = found.map_err(|what| self.describe_damage(what))?;
         self.target = None;
@@ -347,18 +291,11 @@ impl<E: Env> TableCursor<E> {
 
     /// Moves to the end if the current entry is outside the bounds.
     fn end_outside_bounds(&mut self) {
-        // Only the last block in a direction can extend past the bounds.
-        if !self.blocks_left.is_empty() {
-            return;
-        }
-        let Some(entry) = self.entry() else { return };
-        let bounds = &self.table.bounds;
-        let is_outside = match self.direction {
-            Direction::Forward => *entry.key > *bounds.last,
-            Direction::Backward => *entry.key < *bounds.first,
-        };
-        if is_outside {
-            self.leave_block();
+        // Only the last block can extend past the upper bound.
+        if self.blocks_left.is_empty()
+            && self.entry().is_some_and(|entry| *entry.key > *self.table.bounds.last)
+        {
+            self.in_block.clear();
         }
     }
 
@@ -371,35 +308,17 @@ impl<E: Env> TableCursor<E> {
         self.table().describe_damage(&self.index, self.block, what)
     }
 
-    fn leave_block(&mut self) {
-        self.forward.clear();
-        self.backward.clear();
-    }
-
     /// The next blocks that fit the readahead, measured in whole pages; at least one.
     fn plan_span(&self) -> Range<usize> {
         let index = &self.index;
-        let next = self.next_block();
+        let next = self.blocks_left.start;
         let limit = self.options.read_limit.as_ref().map_or(usize::MAX, |bytes| bytes.get());
         let readahead = self.readahead.min(limit) as u64;
-        match self.direction {
-            Direction::Forward => {
-                let start = index.offset(next);
-                let limit = start - start % PAGE_BYTES as u64 + readahead;
-                let last = (next + 1..self.blocks_left.end)
-                    .take_while(|i| index.handle(*i).end() <= limit && self.is_selected(*i))
-                    .last();
-                next..last.map_or(next + 1, |i| i + 1)
-            }
-            Direction::Backward => {
-                let end = index.handle(next).end().next_multiple_of(PAGE_BYTES as u64);
-                let limit = end.saturating_sub(readahead);
-                let first = (self.blocks_left.start..next)
-                    .rev()
-                    .take_while(|i| index.offset(*i) >= limit && self.is_selected(*i))
-                    .last();
-                first.unwrap_or(next)..next + 1
-            }
-        }
+        let start = index.offset(next);
+        let limit = start - start % PAGE_BYTES as u64 + readahead;
+        let last = (next + 1..self.blocks_left.end)
+            .take_while(|i| index.handle(*i).end() <= limit && self.is_selected(*i))
+            .last();
+        next..last.map_or(next + 1, |i| i + 1)
     }
 }

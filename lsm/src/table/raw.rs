@@ -7,14 +7,12 @@ use super::index::{BlockHandle, Index};
 use super::layout::{FileBytes, Layout};
 use crate::block::{
     Block, BlockCursor, BlockKey, BlockMemory, Codec, Damage, FRAME_HEADER_BYTES, FrameCounts,
-    FrameKind, ReverseBlockCursor, SearchResult, compute_checksum, read_u32, read_u64, seal_frame,
-    verify_frame,
+    FrameKind, SearchResult, compute_checksum, read_u32, read_u64, seal_frame, verify_frame,
 };
 use crate::env::{AlignedBuf, PAGE_BYTES};
 use crate::error::describe_version;
 use crate::{Error, LeafMask, Seq, TableUid};
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -183,13 +181,7 @@ pub(crate) fn fuzz_block(bytes: &[u8]) {
     while has_entry == Ok(true) {
         has_entry = cursor.advance();
     }
-    let _ = cursor.seek(block.clone(), key);
-    let mut cursor = ReverseBlockCursor::default();
-    let mut has_entry = cursor.seek(block.clone(), Bound::Unbounded);
-    while has_entry == Ok(true) {
-        has_entry = cursor.advance();
-    }
-    let _ = cursor.seek(block, Bound::Included(key));
+    let _ = cursor.seek(block, key);
 }
 
 /// Decodes an index: the first byte is the number of blocks that the footer claims.

@@ -2,7 +2,7 @@
 
 use super::Index;
 use super::reader::Table;
-use crate::block::{Block, BlockHashIndex, Damage, SearchResult, ValueRange};
+use crate::block::{Block, BlockCursor, BlockHashIndex, Damage, SearchResult, ValueRange};
 use crate::cache::PrefetchStep;
 use crate::env::Env;
 use crate::{BlockCache, EntryKind, EntryRef, Millis, Result, Seq};
@@ -220,6 +220,34 @@ impl<E: Env> Table<E> {
                     SearchStep::Found(hit) => return Ok(Some(hit)),
                     SearchStep::Absent => return Ok(None),
                     SearchStep::NextBlock => {}
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The largest key before `end` outside damaged blocks. Reads single blocks, without the cache.
+    pub async fn find_key_before(&self, end: &[u8]) -> Result<Option<Vec<u8>>> {
+        let list_intact = |index: &Index| {
+            let blocks = (0..index.find_block_after(end, false)).rev();
+            blocks
+                .filter(|i| !self.is_damaged(index, *i) && !self.is_skipped(index, *i))
+                .collect::<Vec<_>>()
+        };
+        for n in list_intact(self.top_index()) {
+            let index = self.read_index(n).await?;
+            for i in list_intact(&index) {
+                let span = self.read_blocks(&index, i..i + 1).await?;
+                let describe = |what| self.describe_damage(&index, i, what);
+                let mut cursor = BlockCursor::default();
+                cursor.seek_to_first(self.open_block(&span, &index, i)?).map_err(describe)?;
+                let mut last = None;
+                while let Some(entry) = cursor.entry().filter(|entry| entry.key < end) {
+                    last = Some(entry.key.to_vec());
+                    cursor.advance().map_err(describe)?;
+                }
+                if last.is_some() {
+                    return Ok(last);
                 }
             }
         }

@@ -16,7 +16,7 @@ use coronet_lsm::inspect::check_blob_file;
 use coronet_lsm::reshard::link_into;
 use coronet_lsm::{
     CachedRead, Codec, CompactionFilter, Engine, Error, FilterDecision, KeyspaceId, Options,
-    ScanOptions, ScanRange,
+    ScanRange,
 };
 use coronet_sim::{Latency, Sim, SimEnv};
 use futures_util::FutureExt;
@@ -82,7 +82,7 @@ fn values_of_any_size_are_stored_in_pieces_and_read_back() {
             let entry = |(n, len)| {
                 (make_key(n), make_value(n, 777).into_iter().cycle().take(len).collect())
             };
-            let mut all: Vec<(Vec<u8>, Vec<u8>)> = (0..).zip(sizes).map(entry).collect();
+            let all: Vec<(Vec<u8>, Vec<u8>)> = (0..).zip(sizes).map(entry).collect();
             for (key, value) in &all {
                 put_entry(env, &engine, key, value).await;
             }
@@ -106,10 +106,6 @@ fn values_of_any_size_are_stored_in_pieces_and_read_back() {
             let cached = engine.get_cached(&make_key(2), |value| value == Some(&all[2].1)).unwrap();
             assert!(matches!(cached, CachedRead::Done(true)));
             assert!(collect_entries(&engine, ScanRange::default()).await == all);
-            all.reverse();
-            assert!(
-                collect_entries(&engine, ScanOptions::backward(ScanRange::default())).await == all
-            );
         });
     }
 }

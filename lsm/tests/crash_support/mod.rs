@@ -124,7 +124,7 @@ pub async fn scan_keyspaces(engine: &Engine<SimEnv>) -> coronet_lsm::Result<Cont
     Ok(found)
 }
 
-/// All entries of a keyspace; checks their order, and that a backward scan returns the same.
+/// All entries of a keyspace; checks their order, and that a second pass returns the same.
 pub async fn scan_keyspace(keyspace: &Keyspace<SimEnv>) -> coronet_lsm::Result<Contents> {
     drain_scan(keyspace.scan(ScanRange::default()).await?).await
 }
@@ -139,12 +139,12 @@ async fn drain_scan(mut scan: Scan<SimEnv>) -> coronet_lsm::Result<Contents> {
         );
         found.insert(key, value);
     }
-    // Reversing the scan preserves its snapshot.
-    scan.reverse().await?;
-    for (key, value) in found.iter().rev() {
-        assert_eq!(scan.entry(), Some((&key[..], &value[..])), "backward");
+    // A seek preserves the snapshot of the scan.
+    scan.seek(&[]).await?;
+    for (key, value) in &found {
+        assert_eq!(scan.entry(), Some((&key[..], &value[..])), "second pass");
         scan.advance().await?;
     }
-    assert!(scan.entry().is_none(), "the backward scan returns more entries");
+    assert!(scan.entry().is_none(), "the second pass returns more entries");
     Ok(found)
 }
