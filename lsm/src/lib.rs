@@ -54,9 +54,7 @@ mod write;
 pub use block::Codec;
 pub use cache::{BlockCache, CacheStats, Summarizer};
 pub use compaction::{CompactionPolicy, FifoPolicy, LastLevel, LevelShape, TreePolicy};
-pub use engine::{
-    Checkpoint, CompactionFilter, Engine, FilterDecision, Ingestion, Keyspace, remove_spare_segment,
-};
+pub use engine::{Checkpoint, Engine, Ingestion, Keyspace, remove_spare_segment};
 pub use error::{Error, Result};
 pub use keyspace::{KeyspaceId, KeyspaceOptions};
 pub use leaves::{LeafMask, leaf_of_key};

@@ -13,8 +13,8 @@
 //! memtable that changed it. This does not count toward the size of memtables: one write to each
 //! partition would fill a small one.
 //!
-//! Sums follow the writes, not the entries: what expires, or is dropped by a FIFO policy or a
-//! compaction filter, leaves them as they are.
+//! Sums follow the writes, not the entries: what expires, or is dropped by a FIFO policy, leaves
+//! them as they are.
 
 use crate::prefetch::prefetch;
 use std::fmt;

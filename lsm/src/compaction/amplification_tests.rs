@@ -70,7 +70,6 @@ impl Tree {
             let context = PickContext {
                 allowance: Default::default(),
                 positions,
-                has_filter: false,
                 level0_trigger: None,
                 load: (burst_runs > 0).then_some(Load {
                     level0_runs: burst_runs,
@@ -204,7 +203,6 @@ fn hundreds_of_runs_are_compacted_in_bounded_steps() {
             let context = PickContext {
                 allowance: Default::default(),
                 positions,
-                has_filter: false,
                 level0_trigger: None,
                 load: None,
                 wall_micros: 0,

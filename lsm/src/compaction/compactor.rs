@@ -4,7 +4,7 @@ use super::CompactionPolicy;
 use super::blobs::BlobCollector;
 use super::job::{JobProgress, JobPurpose};
 use super::reclamation::Reclamation;
-use crate::engine::{CompactionFilter, FilterDecision, Health};
+use crate::engine::Health;
 use crate::env::Nanos;
 use crate::signal::Signal;
 use crate::stats::LEVELS;
@@ -32,7 +32,6 @@ pub(crate) struct Compactor {
     pub(super) policy_source: Cell<PolicySource>,
     pub progress: Cell<JobProgress>,
     pub(super) reclamation: Reclamation,
-    filter: RefCell<Option<CompactionFilter>>,
     /// Levels, policy or options changed: there may be work.
     pub wake: Signal,
     pub health: Health,
@@ -57,7 +56,6 @@ impl Compactor {
             policy_source: Cell::new(source),
             progress: Cell::default(),
             reclamation: Reclamation::default(),
-            filter: RefCell::new(None),
             wake: Signal::default(),
             health: Health::default(),
             is_running: Cell::new(false),
@@ -109,19 +107,6 @@ impl Compactor {
 
     pub fn blobs_mut(&self) -> RefMut<'_, BlobCollector> {
         self.blobs.borrow_mut()
-    }
-
-    pub fn set_filter(&self, filter: Option<CompactionFilter>) {
-        *self.filter.borrow_mut() = filter;
-    }
-
-    pub fn is_dropped_by_filter(&self, key: &[u8], value: &[u8]) -> bool {
-        let mut filter = self.filter.borrow_mut();
-        filter.as_mut().is_some_and(|decide| decide(key, value) == FilterDecision::Drop)
-    }
-
-    pub fn has_filter(&self) -> bool {
-        self.filter.borrow().is_some()
     }
 
     /// Whether the current round of blob garbage collection empties this file.

@@ -300,7 +300,6 @@ mod tests {
             let context = PickContext {
                 allowance: Default::default(),
                 positions: &[const { Vec::new() }; LEVELS],
-                has_filter: false,
                 level0_trigger: None,
                 load: None,
                 wall_micros: now,

@@ -292,7 +292,6 @@ impl<E: Env> KeyspaceTree<E> {
                 suspended_level,
             }),
             unreadable,
-            has_filter: self.compactor.has_filter(),
             wall_micros: self.engine.purge_micros(),
             now: self.engine.purge_time(),
         };

@@ -49,8 +49,6 @@ pub(crate) struct PickContext<'a> {
     /// The largest key of each level's last compaction of part of a run; the next one continues
     /// after it.
     pub positions: &'a [Vec<u8>; LEVELS],
-    /// A compaction filter is set. It only sees entries that are rewritten.
-    pub has_filter: bool,
     /// Runs in level 0 that start a compaction; `None` follows the policy.
     pub level0_trigger: Option<u32>,
     /// `None`: only the policy decides.
@@ -155,7 +153,7 @@ pub(super) fn pick_into_new_run(
     context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
     let upper = select_all(select_readable(&shape.levels[level], context));
-    build_pick(shape, level, &upper, Output { level: level + 1, run: None }, context)
+    build_pick(shape, level, &upper, Output { level: level + 1, run: None })
 }
 
 /// Like [`select_oldest`]. The age order makes everything newer than an unreadable table wait.
@@ -221,8 +219,7 @@ fn pick_skipping_level1(
     if overlapped_bytes == 0 || overlapped_bytes as f64 >= excess as f64 * bytes_per_input {
         return None;
     }
-    let mut pick =
-        build_pick(shape, 0, &upper, Output { level: 2, run: Some(output_run) }, context)?;
+    let mut pick = build_pick(shape, 0, &upper, Output { level: 2, run: Some(output_run) })?;
     pick.middle = middle.and_then(|_| pick.upper.pop());
     Some(pick)
 }
@@ -235,7 +232,7 @@ pub(super) fn pick_in_place(
     context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
     let (newest, older) = runs.split_first()?;
-    build_pick(shape, level, &select_all(older), Output { level, run: Some(newest) }, context)
+    build_pick(shape, level, &select_all(older), Output { level, run: Some(newest) })
 }
 
 /// Compacts a level that is over its capacity into the next one: a single table where both levels
@@ -313,7 +310,7 @@ fn pick_into_next_level(
         max_runs == 1 || fits && context.can_read(&overlapping) || overlapping.is_empty()
     });
     let output = Output { level: output_level, run: output_run };
-    build_pick(shape, level, upper, output, context)
+    build_pick(shape, level, upper, output)
 }
 
 fn build_pick(
@@ -321,16 +318,14 @@ fn build_pick(
     level: usize,
     upper: &[TableSpan<'_>],
     output: Output<'_>,
-    context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
     let range = find_covering_range(upper.iter())?;
     let lower = output.run.map(|run| run.find_overlapping(range));
-    // Where nothing older follows, only a rewrite removes tombstones and lets the filter drop
-    // entries.
+    // Where nothing older follows, only a rewrite removes tombstones.
     let newest = output.run.map_or(u64::MAX, |run| run.number);
     let is_last = output.level >= shape.last_level()
         && !has_older_run(&shape.levels[output.level], newest, upper);
-    let needs_rewrite = is_last && (context.has_filter || upper.iter().any(TableSpan::has_deletes));
+    let needs_rewrite = is_last && upper.iter().any(TableSpan::has_deletes);
     let is_alone = lower.as_ref().is_none_or(TableSpan::is_empty);
     let can_move = is_alone && !needs_rewrite && is_disjoint(upper);
     Some(CompactionPick {

@@ -300,11 +300,10 @@ fn generate_ops() -> impl Strategy<Value = Vec<Op>> {
     proptest::collection::vec(op, 1..80)
 }
 
-fn build_context(positions: &[Vec<u8>; LEVELS], has_filter: bool) -> PickContext<'_> {
+fn build_context(positions: &[Vec<u8>; LEVELS]) -> PickContext<'_> {
     PickContext {
         allowance: Default::default(),
         positions,
-        has_filter,
         level0_trigger: None,
         load: None,
         wall_micros: 0,
@@ -317,7 +316,7 @@ fn build_context(positions: &[Vec<u8>; LEVELS], has_filter: bool) -> PickContext
 fn compact_all(tree: &mut Tree, policy: &CompactionPolicy, positions: &mut [Vec<u8>; LEVELS]) {
     let mut jobs = 0;
     loop {
-        let context = PickContext { now: Millis(tree.now), ..build_context(positions, false) };
+        let context = PickContext { now: Millis(tree.now), ..build_context(positions) };
         let Some(job) = pick_job(&tree.to_shape(), policy, &context) else { break };
         let ids: Vec<TableId> = job.upper.iter().flat_map(|(_, ids)| ids.clone()).collect();
         let shape = tree.to_shape();
@@ -376,7 +375,7 @@ proptest! {
                         load,
                         now: Millis(tree.now),
                         unreadable: &unreadable,
-                        ..build_context(&positions, false)
+                        ..build_context(&positions)
                     };
                     if let Some(job) = pick_job(&tree.to_shape(), &policy, &context) {
                         let tables = job.upper.iter().chain(&job.middle).flat_map(|(_, ids)| ids);
@@ -412,7 +411,7 @@ proptest! {
             tree.flush_keys(&keys);
             // Every other compaction stops after the key `cut`, as if the engine was restarted.
             for cut in [Some(cut), None] {
-                let context = build_context(&positions, false);
+                let context = build_context(&positions);
                 if let Some(job) = pick_job(&tree.to_shape(), &policy, &context) {
                     tree.run_compaction(&job, &policy, cut);
                     tree.check_invariants();
@@ -420,7 +419,7 @@ proptest! {
             }
         }
         let mut jobs = 0;
-        let context = build_context(&positions, false);
+        let context = build_context(&positions);
         while let Some(job) = pick_job(&tree.to_shape(), &policy, &context) {
             tree.run_compaction(&job, &policy, None);
             tree.check_invariants();
@@ -437,7 +436,7 @@ proptest! {
         }
         let positions = [const { Vec::new() }; LEVELS];
         let shape = tree.to_shape();
-        let context = build_context(&positions, false);
+        let context = build_context(&positions);
         let first = pick_job(&shape, &policy, &context);
         prop_assert_eq!(first, pick_job(&shape, &policy, &context));
     }

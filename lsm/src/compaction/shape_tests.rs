@@ -96,7 +96,6 @@ fn pick_in_a_large_tree_visits_few_chunks() {
     let context = PickContext {
         allowance: Default::default(),
         positions: &positions,
-        has_filter: false,
         level0_trigger: None,
         load: None,
         // The oldest table of each level has just expired by its age.

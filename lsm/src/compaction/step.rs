@@ -38,8 +38,6 @@ enum Pause {
     OpenOutput,
     /// The value of the current entry has to be written to the new blob file.
     WriteBlob,
-    /// The compaction filter needs the blob of the current entry.
-    FilterBlob,
     /// The output is full. The current entry belongs to the next one.
     OutputFull,
     /// The inputs are exhausted.
@@ -61,8 +59,6 @@ struct StepState<'a, E: Env> {
     /// The last key; its older versions are dropped.
     last_key: Vec<u8>,
     has_last_key: bool,
-    /// Verdict of the compaction filter on the current entry, after [`Pause::FilterBlob`].
-    is_blob_needed: Option<bool>,
     dropped: u64,
     /// Bytes compacted since the last call of the pacer.
     unpaced_bytes: usize,
@@ -168,7 +164,6 @@ impl<E: Env> KeyspaceTree<E> {
             table_bytes,
             last_key: Vec::new(),
             has_last_key: false,
-            is_blob_needed: None,
             dropped: 0,
             unpaced_bytes: 0,
         };
@@ -192,7 +187,6 @@ impl<E: Env> KeyspaceTree<E> {
                         step.write_blob(output).await?;
                     }
                 }
-                Pause::FilterBlob => step.filter_blob().await?,
                 Pause::OutputFull => break Some(step.last_key),
                 Pause::End => break None,
             }
@@ -249,13 +243,7 @@ impl<E: Env> StepState<'_, E> {
             }
             let is_shadowed = self.has_last_key && self.last_key == entry.key;
             let mut needs_drain = false;
-            let is_kept = if is_shadowed {
-                Some(false)
-            } else {
-                self.is_blob_needed.or_else(|| is_needed(self.tree, &mut self.older_runs, &entry))
-            };
-            let Some(is_kept) = is_kept else { return Ok(Pause::FilterBlob) };
-            if is_kept {
+            if !is_shadowed && is_needed(&mut self.older_runs, &entry) {
                 let Some(output) = output.as_deref_mut() else { return Ok(Pause::OpenOutput) };
                 if output.is_full(self.table_bytes) {
                     return Ok(Pause::OutputFull);
@@ -279,7 +267,6 @@ impl<E: Env> StepState<'_, E> {
                 self.last_key.extend_from_slice(entry.key);
                 self.has_last_key = true;
             }
-            self.is_blob_needed = None;
             let is_loaded = self.cursor.try_advance()?;
             if needs_drain {
                 return Ok(Pause::Drain);
@@ -315,18 +302,6 @@ impl<E: Env> StepState<'_, E> {
         value
     }
 
-    async fn filter_blob(&mut self) -> Result<()> {
-        if let Some(entry) = self.cursor.entry()
-            && let Some(blob) = self.find_blob(&entry)?
-        {
-            let value = self.read_blob(&blob).await?;
-            self.unpaced_bytes += value.len();
-            let compactor = &self.tree.compactor;
-            self.is_blob_needed = Some(!compactor.is_dropped_by_filter(entry.key, &value));
-        }
-        Ok(())
-    }
-
     /// Adds the current entry with its value in the new blob file, or in the SSTable if the threshold
     /// has risen above it. Advances the cursor.
     async fn write_blob(&mut self, output: &mut Output<E>) -> Result<()> {
@@ -355,32 +330,17 @@ impl<E: Env> StepState<'_, E> {
         output.drain().await?;
         entry.key.clone_into(&mut self.last_key);
         self.has_last_key = true;
-        self.is_blob_needed = None;
         self.cursor.advance().await
     }
 }
 
-/// Whether the newest version of a key stays in the tree; `None` if that depends on its blob.
-fn is_needed<E: Env>(
-    tree: &KeyspaceTree<E>,
-    older_runs: &mut OlderRuns<E>,
-    entry: &EntryRef<'_>,
-) -> Option<bool> {
-    if older_runs.may_contain(entry) {
-        return Some(true);
+/// Whether the newest version of a key stays in the tree.
+fn is_needed<E: Env>(older_runs: &mut OlderRuns<E>, entry: &EntryRef<'_>) -> bool {
+    if entry.kind != EntryKind::Delete || older_runs.may_contain(entry) {
+        return true;
     }
-    match entry.kind {
-        EntryKind::Delete => {
-            mark(Mark::TombstoneDropped);
-            Some(false)
-        }
-        EntryKind::Blob => (!tree.compactor.has_filter()).then_some(true),
-        EntryKind::Put | EntryKind::PutUntil => {
-            // Expired entries have become tombstones, so the value is visible at any time.
-            let value = entry.visible(Millis(0)).unwrap_or_default();
-            Some(!tree.compactor.is_dropped_by_filter(entry.key, value))
-        }
-    }
+    mark(Mark::TombstoneDropped);
+    false
 }
 
 /// Opens one cursor per input run. Each reads ahead in proportion to its share of an output of

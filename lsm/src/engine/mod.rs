@@ -62,19 +62,6 @@ use crate::{
 use std::path::Path;
 use std::rc::Rc;
 
-/// Verdict of a [`CompactionFilter`] on an entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FilterDecision {
-    /// The entry stays.
-    Keep,
-    /// The entry is removed.
-    Drop,
-}
-
-/// Decides during compaction which entries (key, value) to remove. Called only for entries of which
-/// no older version exists. Must not call the engine.
-pub type CompactionFilter = Box<dyn FnMut(&[u8], &[u8]) -> FilterDecision>;
-
 /// Handle to an engine. Methods that take no keyspace use the default one.
 ///
 /// Clones share the engine. Dropping the last one without [`Engine::close`] stops the tasks as a
@@ -112,17 +99,7 @@ impl<E: Env> Engine<E> {
     /// Converts an engine of release 57a38a05 first, one way. The conversion needs space for a second
     /// copy of the data, and refuses an engine inside the data directory of a node.
     pub async fn open(env: E, dir: &Path, options: Options) -> Result<Self> {
-        Self::open_with(env, dir, options, None).await
-    }
-
-    /// Like [`Engine::open`], with a compaction filter for the default keyspace.
-    pub async fn open_with(
-        env: E,
-        dir: &Path,
-        options: Options,
-        filter: Option<CompactionFilter>,
-    ) -> Result<Self> {
-        let inner = open::open_engine(env, dir, options, filter).await?;
+        let inner = open::open_engine(env, dir, options).await?;
         let default_tree = inner.tree(KeyspaceId::DEFAULT)?;
         Ok(Engine { _guard: Rc::new(StopOnDrop(inner.clone())), inner, default_tree })
     }

@@ -7,7 +7,6 @@ use super::{EngineInner, KeyspaceTree, MemtableSet, resolve_anchors};
 use crate::blob::{BlobFile, parse_blob_uid};
 use crate::cache::BlockCache;
 use crate::compaction::{PolicySource, run_compactions};
-use crate::engine::CompactionFilter;
 use crate::env::{Env, File, OpenMode, TaskClass};
 use crate::flush::run_flushes;
 use crate::memtable::ChunkPool;
@@ -44,7 +43,6 @@ pub(crate) async fn open_engine<E: Env>(
     env: E,
     dir: &Path,
     options: Options,
-    filter: Option<CompactionFilter>,
 ) -> Result<Rc<EngineInner<E>>> {
     options.validate().map_err(Error::BadOptions)?;
     create_dir(&env, dir).await?;
@@ -57,7 +55,6 @@ pub(crate) async fn open_engine<E: Env>(
             return Err(error);
         }
     };
-    engine.tree(KeyspaceId::DEFAULT)?.compactor.set_filter(filter);
     engine.env.spawn(TaskClass::Background, engine.clone().limit_wal_size());
     Ok(engine)
 }

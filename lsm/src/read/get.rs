@@ -169,9 +169,8 @@ impl<E: Env> KeyspaceTree<E> {
             return Ok(Attempt::Done(f(row.visible_at(now))));
         }
         // Only the newest version of a key may become a row. A read of uncommitted data precedes a
-        // write of the key, which would invalidate the row, and a compaction filter removes keys
-        // without invalidating rows.
-        let mut can_cache_row = at != LATEST_SEQ && !self.compactor.has_filter();
+        // write of the key, which would invalidate the row.
+        let mut can_cache_row = at != LATEST_SEQ;
         for memtable in self.memtables.borrow().newest_first() {
             let memtable = memtable.borrow();
             let Some(mut entry) = memtable.get(key, hash, LATEST_SEQ) else { continue };

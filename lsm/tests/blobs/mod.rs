@@ -14,10 +14,7 @@ use crate::engine_support::{
 use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_blob_file;
 use coronet_lsm::reshard::link_into;
-use coronet_lsm::{
-    CachedRead, Codec, CompactionFilter, Engine, Error, FilterDecision, KeyspaceId, Options,
-    ScanRange,
-};
+use coronet_lsm::{CachedRead, Codec, Engine, Error, KeyspaceId, Options, ScanRange};
 use coronet_sim::{Latency, Sim, SimEnv};
 use futures_util::FutureExt;
 use std::path::{Path, PathBuf};
@@ -124,22 +121,6 @@ fn compactions_do_not_rewrite_blobs() {
             assert!(stats.table_bytes > LIVE_BYTES);
         });
     }
-}
-
-#[test]
-fn compaction_filter_sees_the_values_of_blobs() {
-    run_simulation(async |env| {
-        let filter: CompactionFilter = Box::new(|_, value| match value[VALUE_BYTES - 1] {
-            0..128 => FilterDecision::Drop,
-            _ => FilterDecision::Keep,
-        });
-        let options = space::build_one_level_options();
-        let engine = Engine::open_with(env.clone(), Path::new(DIR), options, Some(filter));
-        let engine = engine.await.unwrap();
-        fill_engine(env, &engine).await;
-        let kept = (0..KEYS).filter(|n| make_value(*n, VALUE_BYTES)[VALUE_BYTES - 1] >= 128);
-        check_keys(&engine, kept).await;
-    });
 }
 
 #[test]

@@ -99,30 +99,3 @@ fn tombstones_are_dropped_at_the_last_level() {
         assert!(bytes < 150_000, "{bytes} bytes of tables hold two entries");
     });
 }
-
-#[test]
-fn compaction_filter_drops_entries_at_the_last_level() {
-    let sim = Sim::new(8);
-    let env = sim.node_env("a");
-    sim.block_on(async {
-        let filter: CompactionFilter = Box::new(|_, value| {
-            if value.starts_with(b"dead") { FilterDecision::Drop } else { FilterDecision::Keep }
-        });
-        let options = Options::tiny();
-        let engine =
-            Engine::open_with(env.clone(), Path::new(DIR), options, Some(filter)).await.unwrap();
-        for n in 0..600u64 {
-            let v = if n % 2 == 0 { b"dead".to_vec() } else { make_value(n, 400) };
-            put_entry(&env, &engine, &make_key(n), &v).await;
-        }
-        for round in 0..8u64 {
-            put_entry(&env, &engine, &make_key(0), &make_value(round, 100)).await;
-            put_entry(&env, &engine, &make_key(599), &make_value(round, 100)).await;
-            engine.flush().await.unwrap();
-        }
-        engine.compact().await.unwrap();
-        let all = collect_entries(&engine, ScanRange::default()).await;
-        assert!(all.len() < 400, "{} entries left", all.len());
-        assert!((1..600).step_by(2).all(|n| all.iter().any(|(k, _)| *k == make_key(n))));
-    });
-}

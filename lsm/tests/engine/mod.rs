@@ -5,16 +5,12 @@ mod compaction;
 use crate::engine_support;
 
 use coronet_lsm::env::Env;
-use coronet_lsm::{
-    CachedRead, CompactionFilter, Engine, Error, FilterDecision, Options, ScanRange, SyncMode,
-    WriteBatch,
-};
+use coronet_lsm::{CachedRead, Error, Options, ScanRange, SyncMode, WriteBatch};
 use coronet_sim::{Latency, Sim};
 use engine_support::{
-    DIR, collect_entries, delete_key, list_files, make_key, make_value, open_engine, put_entry,
+    collect_entries, delete_key, list_files, make_key, make_value, open_engine, put_entry,
 };
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 #[test]

@@ -43,9 +43,7 @@ fn ascending_keys_are_moved_not_rewritten() {
         let positions = [const { Vec::new() }; LEVELS];
         for n in 0..60u16 {
             tree.flush_keys(&(0..6).map(|k| (n * 6 + k, false)).collect::<Vec<_>>());
-            while let Some(job) =
-                pick_job(&tree.to_shape(), &policy, &build_context(&positions, false))
-            {
+            while let Some(job) = pick_job(&tree.to_shape(), &policy, &build_context(&positions)) {
                 assert_eq!(job.action, Action::Move, "{policy}: {job:?}");
                 tree.run_compaction(&job, &policy, None);
             }
@@ -66,7 +64,7 @@ fn table_that_hides_older_versions_is_not_dropped_at_its_fifo_ttl() {
     tree.runs.insert(RunId { level: 1, run: 2 }, tables.split_off(1));
     tree.runs.insert(RunId { level: 2, run: 1 }, tables);
     let positions = [const { Vec::new() }; LEVELS];
-    let at = |wall_micros| PickContext { wall_micros, ..build_context(&positions, false) };
+    let at = |wall_micros| PickContext { wall_micros, ..build_context(&positions) };
     let by_age = CompactionPolicy::fifo(Some(Duration::from_secs(100)), None);
     assert_eq!(pick_job(&tree.to_shape(), &by_age, &at(5)), None);
     let expired = pick_job(&tree.to_shape(), &by_age, &at(200_000_000)).unwrap();
@@ -86,7 +84,7 @@ fn backlog_above_an_unreadable_table_keeps_few_runs() {
     let unreadable = tree.to_shape().levels[2][0].all().ids().into_iter().collect();
     let positions = [const { Vec::new() }; LEVELS];
     let load = Some(Load { level0_runs: 2, is_burst: true, suspended_level: None });
-    let context = PickContext { load, unreadable: &unreadable, ..build_context(&positions, false) };
+    let context = PickContext { load, unreadable: &unreadable, ..build_context(&positions) };
     for keys in generate_spread_flushes(40) {
         tree.flush_keys(&keys);
         while let Some(job) = pick_job(&tree.to_shape(), &policy, &context) {
