@@ -118,7 +118,7 @@ async fn read_file<E: Env>(
     };
     words.drain(..HEADER_WORDS);
     (stored_checksum == checksum.digest() && words.contains(&0))
-        .then(|| SummaryFile::Loaded(TableSummaries::without_numbers(words.into())))
+        .then(|| SummaryFile::Loaded(TableSummaries::new(words.into())))
 }
 
 fn split_words(bytes: &[u8]) -> impl Iterator<Item = u64> {

@@ -474,17 +474,17 @@ fn summary_confirms_no_lost_value() {
     sim.block_on(async {
         let engine = open_engine(&env, build_options(1 << 20)).await;
         let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
-        tree.request_summaries(|_, _| Some((1, 2)));
+        tree.keep_summaries(|_, _| Some(1));
         put_entry(&env, &engine, b"k", &make_value(0, 200)).await;
         engine.flush().await.unwrap();
-        assert_eq!(tree.confirm_value(b"k", 1), Some(2));
+        assert!(tree.confirm_value(b"k", 1));
         env.disk().flip(&list_files(&env, "sst")[0], 100, 4).unwrap();
         engine.scrub_now();
         env.sleep(Duration::from_secs(5)).await;
         assert!(engine.has_quarantine());
-        assert_eq!(tree.confirm_value(b"k", 1), None);
+        assert!(!tree.confirm_value(b"k", 1));
         engine.accept_loss().await.unwrap();
-        assert_eq!(tree.confirm_value(b"k", 1), None);
+        assert!(!tree.confirm_value(b"k", 1));
         engine.close().await.unwrap();
     });
 }

@@ -9,8 +9,8 @@ use coronet_probe::{Bug, Watch};
 use coronet_sim::{Sim, SimEnv};
 use std::time::Duration;
 
-fn summarize(_: &[u8], value: &[u8]) -> Option<(u64, u64)> {
-    Some((u64::from(*value.first()?), value.len() as u64))
+fn summarize(_: &[u8], value: &[u8]) -> Option<u64> {
+    value.first().copied().map(u64::from)
 }
 
 #[test]
@@ -22,57 +22,48 @@ fn replaced_value_is_not_confirmed() {
         sim.block_on(async {
             let engine = open_engine(&env, Options::tiny()).await;
             let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
-            tree.request_summaries(summarize);
+            tree.keep_summaries(summarize);
             let confirm = |hash| [b"a", b"b", b"c", b"d"].map(|key| tree.confirm_value(key, hash));
             for key in [b"a", b"b", b"c", b"d"] {
                 tree.put(key, &[9]).unwrap().await.unwrap();
                 tree.put(key, &[1; 5]).unwrap().await.unwrap();
             }
             engine.flush().await.unwrap();
-            assert_eq!([confirm(1), confirm(9)], [[Some(5); 4], [None; 4]]);
+            assert_eq!([confirm(1), confirm(9)], [[true; 4], [false; 4]]);
             drop(tree.put(b"a", &[2]).unwrap());
             drop(tree.delete(b"b").unwrap());
             drop(tree.put_until(b"c", &[1; 5], Millis(u64::MAX - 1)).unwrap());
-            assert_eq!(confirm(1), [None, None, None, Some(5)]);
+            assert_eq!(confirm(1), [false, false, false, true]);
             engine.flush().await.unwrap();
-            assert_eq!(confirm(1) == [None, None, None, Some(5)], bug.is_none());
+            assert_eq!(confirm(1) == [false, false, false, true], bug.is_none());
             engine.close().await.unwrap();
         });
     }
 }
 
 #[test]
-fn summaries_are_bounded_and_end_with_their_request() {
+fn summaries_take_at_most_half_of_the_cache() {
     let sim = Sim::new(2);
     let env = sim.node_env("a");
     sim.block_on(async {
         let engine = open_engine(&env, Options::tiny()).await;
         let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
-        tree.request_summaries(summarize);
-        let keys = || (0..5000_u32).map(u32::to_be_bytes);
+        tree.keep_summaries(summarize);
+        let keys = || (0..10_000_u32).map(u32::to_be_bytes);
         for key in keys() {
             tree.put(&key, &[1; 100]).unwrap().await.unwrap();
         }
         engine.flush().await.unwrap();
-        let count = || keys().filter_map(|key| tree.confirm_value(&key, 1)).count();
-        assert!((500..=Options::tiny().cache_bytes / 2 / 18).contains(&count()), "{}", count());
-        env.sleep(Duration::from_secs(600)).await;
-        for key in keys() {
-            assert!(tree.get(&key).await.unwrap().is_some());
-        }
-        assert_eq!(count(), 0);
+        let count = keys().filter(|key| tree.confirm_value(key, 1)).count();
+        assert!((500..=Options::tiny().cache_bytes / 2 / 9).contains(&count), "{count}");
         engine.close().await.unwrap();
     });
-}
-
-fn summarize_without_number(_: &[u8], value: &[u8]) -> Option<(u64, u64)> {
-    Some((u64::from(*value.first()?), 0))
 }
 
 /// Returns once the files of summaries are loaded.
 async fn open_with_summaries(env: &SimEnv, options: Options) -> TestEngine {
     let engine = open_engine(env, options).await;
-    engine.keyspace(KeyspaceId::DEFAULT).unwrap().keep_summaries(summarize_without_number);
+    engine.keyspace(KeyspaceId::DEFAULT).unwrap().keep_summaries(summarize);
     env.sleep(Duration::from_secs(1)).await;
     engine
 }
@@ -87,7 +78,7 @@ async fn flush_version(engine: &TestEngine, keys: u64, version: u8) {
 
 fn count_confirmed(engine: &TestEngine, keys: u64, version: u8) -> u64 {
     let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
-    (0..keys).filter_map(|n| tree.confirm_value(&make_key(n), version.into())).count() as u64
+    (0..keys).filter(|n| tree.confirm_value(&make_key(*n), version.into())).count() as u64
 }
 
 fn build_large_options() -> Options {
@@ -246,9 +237,7 @@ fn power_failures_leave_no_wrong_summary_and_no_file_without_its_table() {
             let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
             for key in (0..300).map(make_key) {
                 let stored = engine.get(&key).await.unwrap().map(|value| value[0]);
-                for version in
-                    (1..=240).filter(|it| tree.confirm_value(&key, (*it).into()).is_some())
-                {
+                for version in (1..=240).filter(|it| tree.confirm_value(&key, (*it).into())) {
                     assert_eq!(Some(version), stored, "seed {seed}");
                     confirmed += 1;
                 }

@@ -1,11 +1,11 @@
 //! *Summaries* let a caller that knows the value of a key confirm it without a read.
 //!
 //! Flushes and compactions compute one for each lasting value that is no blob. They take 9 bytes per
-//! key, twice that with numbers, and belong to one immutable SSTable, so no write invalidates them.
+//! key and belong to one immutable SSTable, so no write invalidates them.
 //! Those that were cached first go first.
 
 use super::BlockCache;
-use crate::env::{Env, Nanos};
+use crate::env::Env;
 use crate::table::TableInfo;
 use crate::{EntryKind, EntryRef, TableUid};
 use std::collections::BTreeMap;
@@ -19,21 +19,19 @@ const MAX_PERCENT_WITH_METADATA: usize = 70;
 const MAX_KEYS: usize = 4 << 20;
 const YIELD_ENTRIES: usize = 2 << 10;
 
-/// Maps a key and its value to a hash that identifies the value, and a number to remember of it.
-pub type Summarizer = fn(&[u8], &[u8]) -> Option<(u64, u64)>;
+/// Maps a key and its value to a hash that identifies the value.
+pub type Summarizer = fn(&[u8], &[u8]) -> Option<u64>;
 
 /// A hash table with linear probing and at least one empty slot.
 pub(crate) struct TableSummaries {
     /// Of key and value; 0 in an empty slot.
     fingerprints: Box<[u64]>,
-    /// Empty if all are 0.
-    numbers: Box<[u64]>,
 }
 
 impl TableSummaries {
     /// One of the fingerprints must be 0.
-    pub fn without_numbers(fingerprints: Box<[u64]>) -> Self {
-        TableSummaries { fingerprints, numbers: Box::default() }
+    pub fn new(fingerprints: Box<[u64]>) -> Self {
+        TableSummaries { fingerprints }
     }
 
     pub fn fingerprints(&self) -> &[u64] {
@@ -41,7 +39,7 @@ impl TableSummaries {
     }
 
     fn bytes(&self) -> usize {
-        size_of_val(&*self.fingerprints) + size_of_val(&*self.numbers)
+        size_of_val(&*self.fingerprints)
     }
 }
 
@@ -51,7 +49,6 @@ pub(super) struct Summaries {
     tables: BTreeMap<TableUid, (u64, TableSummaries)>,
     insertions: u64,
     pub(super) bytes: usize,
-    needed_until: Nanos,
     has_been_full: bool,
 }
 
@@ -75,44 +72,38 @@ const fn count_slots(keys: usize) -> usize {
 /// Collects the summaries of one SSTable.
 pub(crate) struct SummaryBuilder {
     summarize: Summarizer,
-    /// Fingerprints and numbers.
-    entries: Vec<(u64, u64)>,
+    fingerprints: Vec<u64>,
     last_key: Vec<u8>,
 }
 
 impl SummaryBuilder {
     pub fn new(summarize: Summarizer) -> Self {
-        SummaryBuilder { summarize, entries: Vec::new(), last_key: Vec::new() }
+        SummaryBuilder { summarize, fingerprints: Vec::new(), last_key: Vec::new() }
     }
 
     /// Keys ascend, and the newest version of each comes first. Entries that come again are ignored.
     pub fn add(&mut self, entry: &EntryRef<'_>) {
-        if self.entries.len() == MAX_KEYS || entry.key <= &*self.last_key {
+        if self.fingerprints.len() == MAX_KEYS || entry.key <= &*self.last_key {
             return;
         }
         entry.key.clone_into(&mut self.last_key);
         if entry.kind == EntryKind::Put
-            && let Some((value_hash, number)) = (self.summarize)(entry.key, entry.value)
+            && let Some(value_hash) = (self.summarize)(entry.key, entry.value)
         {
-            self.entries.push((compute_fingerprint(entry.key, value_hash), number));
+            self.fingerprints.push(compute_fingerprint(entry.key, value_hash));
         }
     }
 
     pub async fn finish(self, env: &impl Env) -> TableSummaries {
-        let mut fingerprints = vec![0; count_slots(self.entries.len())];
-        let mut numbers = Vec::new();
-        for entries in self.entries.chunks(YIELD_ENTRIES) {
-            for &(fingerprint, number) in entries {
+        let mut fingerprints = vec![0; count_slots(self.fingerprints.len())];
+        for entries in self.fingerprints.chunks(YIELD_ENTRIES) {
+            for &fingerprint in entries {
                 let at = locate(&fingerprints, fingerprint);
                 fingerprints[at] = fingerprint;
-                if number != 0 {
-                    numbers.resize(fingerprints.len(), 0);
-                    numbers[at] = number;
-                }
             }
             env.coop().await;
         }
-        TableSummaries { fingerprints: fingerprints.into(), numbers: numbers.into() }
+        TableSummaries { fingerprints: fingerprints.into() }
     }
 }
 
@@ -169,15 +160,9 @@ impl BlockCache {
         self.release(removed.bytes(), 0);
     }
 
-    pub(crate) fn retain_summaries(&self, until: Nanos) {
-        let summaries = &mut *self.summaries.borrow_mut();
-        summaries.needed_until = summaries.needed_until.max(until);
-    }
-
-    /// Call after a read from disk. Frees those of one table, if they are unneeded or too many.
-    pub(crate) fn trim_summaries(&self, now: Nanos) {
-        let is_needed = now < self.summaries.borrow().needed_until;
-        self.drop_oldest_summaries(if is_needed { self.max_summary_bytes() } else { 0 });
+    /// Call after a read from disk. Frees those of one table, if they are too many.
+    pub(crate) fn trim_summaries(&self) {
+        self.drop_oldest_summaries(self.max_summary_bytes());
     }
 
     /// About how many keys have a summary; `None` if those of the table are not cached.
@@ -186,10 +171,11 @@ impl BlockCache {
         Some(slots - 1 - (slots - 1) / 9)
     }
 
-    pub(crate) fn find_summary(&self, table: TableUid, key: &[u8], value_hash: u64) -> Option<u64> {
-        let summaries = self.summaries.borrow();
-        let (_, TableSummaries { fingerprints, numbers }) = summaries.tables.get(&table)?;
-        let at = locate(fingerprints, compute_fingerprint(key, value_hash));
-        (fingerprints[at] != 0).then(|| numbers.get(at).copied().unwrap_or(0))
+    pub(crate) fn has_summary(&self, table: TableUid, key: &[u8], value_hash: u64) -> bool {
+        self.summaries.borrow().tables.get(&table).is_some_and(
+            |(_, TableSummaries { fingerprints })| {
+                fingerprints[locate(fingerprints, compute_fingerprint(key, value_hash))] != 0
+            },
+        )
     }
 }

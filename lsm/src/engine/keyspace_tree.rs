@@ -44,7 +44,7 @@ pub(crate) struct KeyspaceTree<E: Env> {
     /// Identifies this keyspace in the row cache. A new one invalidates all of its rows.
     pub row_namespace: Cell<RowNamespace>,
     /// With the time until which new SSTables get summaries.
-    pub summarizer: Cell<Option<(crate::Summarizer, crate::env::Nanos)>>,
+    pub summarizer: Cell<Option<crate::Summarizer>>,
     pub head_cutter: Cell<Option<HeadCutter>>,
     pub flusher: Flusher,
     pub compactor: Compactor,

@@ -2,100 +2,75 @@
 
 use super::{Keyspace, KeyspaceTree};
 use crate::cache::SummaryBuilder;
-use crate::env::{Env, Nanos};
+use crate::env::Env;
 use crate::summary_file::{SummaryFile, read_summaries, to_summary_path, write_summaries};
 use crate::table::Table;
 use crate::{Summarizer, key_hash};
 use coronet_probe::{Bug, seeded};
-use std::time::Duration;
-
-const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
-/// The end of a request to keep summaries.
-const NEVER: Nanos = Nanos(u64::MAX);
 
 impl<E: Env> Keyspace<E> {
-    /// For the next 10 minutes, new SSTables get summaries for [`Self::confirm_value`]. These take
-    /// up to half of the cache. Always pass the same function; it must not call the engine.
-    pub fn request_summaries(&self, summarize: Summarizer) {
-        if !self.tree.keeps_summaries() {
-            self.tree.set_summarizer(summarize, self.tree.env.now().after(REQUEST_LIFETIME));
-        }
-    }
-
     /// From now on until the engine closes, every SSTable has its summaries in a file: new ones at
-    /// once, the others after their next scrub. Existing files are loaded in the background. They
-    /// have no numbers, so `summarize` must return 0 for those.
+    /// once, the others after their next scrub. Existing files are loaded in the background.
+    /// Summaries take up to half of the cache. `summarize` must not call the engine.
     pub fn keep_summaries(&self, summarize: Summarizer) {
         let tree = &*self.tree;
         if !tree.keeps_summaries() {
-            tree.set_summarizer(summarize, NEVER);
+            tree.summarizer.set(Some(summarize));
             tree.engine.trash.expect_summaries();
             tree.scrubber.request_summary_load();
         }
     }
 
-    /// The number of the [`Summarizer`], if the newest value of the key, committed or not, is in an
-    /// SSTable and has this hash. Does no I/O, and returns `None` in any doubt.
-    pub fn confirm_value(&self, key: &[u8], value_hash: u64) -> Option<u64> {
+    /// Whether the newest value of the key, committed or not, is in an SSTable and has this hash of
+    /// the [`Summarizer`]. Does no I/O, and returns false in any doubt.
+    pub fn confirm_value(&self, key: &[u8], value_hash: u64) -> bool {
         let cache = &self.tree.cache;
-        self.with_newest_table(key, |table| cache.find_summary(table.info().uid, key, value_hash))
+        self.check_newest_table(key, |table| cache.has_summary(table.info().uid, key, value_hash))
     }
 
     /// Whether [`Self::confirm_value`] is likely to confirm the value that the key has.
     pub fn is_likely_summarized(&self, key: &[u8]) -> bool {
         let is_covered = |table: &Table<E>| {
             let info = table.info();
-            Some(2 * self.tree.cache.estimate_summaries(info.uid)? > info.entries - info.deletes)
+            let summaries = self.tree.cache.estimate_summaries(info.uid);
+            summaries.is_some_and(|count| 2 * count > info.entries - info.deletes)
         };
-        self.with_newest_table(key, is_covered) == Some(true)
+        self.check_newest_table(key, is_covered)
     }
 
-    /// Calls `f` with the newest SSTable that may have the key, if nothing newer can exist.
-    fn with_newest_table<R>(
-        &self,
-        key: &[u8],
-        f: impl FnOnce(&Table<E>) -> Option<R>,
-    ) -> Option<R> {
+    /// Whether `f` holds for the newest SSTable that may have the key, and nothing newer can exist.
+    fn check_newest_table(&self, key: &[u8], f: impl FnOnce(&Table<E>) -> bool) -> bool {
         let tree = &*self.tree;
-        tree.check_readable().ok()?;
-        let hash = key_hash(key);
-        if tree.is_in_memtable(key) {
-            return None;
+        if tree.check_readable().is_err() || tree.is_in_memtable(key) {
+            return false;
         }
         tree.versions.with(|version| {
-            version.quarantine.check_key(tree.dir(), key, None).ok()?;
-            let mut tables = tree.find_possible_tables(version, key, hash);
+            if version.quarantine.check_key(tree.dir(), key, None).is_err() {
+                return false;
+            }
+            let mut tables = tree.find_possible_tables(version, key, key_hash(key));
             let newest =
                 if seeded(Bug::SummaryOfOlderTable) { tables.last() } else { tables.next() };
-            f(newest.filter(|table| !table.has_damage())?)
+            newest.is_some_and(|table| !table.has_damage() && f(table))
         })
     }
 }
 
 impl<E: Env> KeyspaceTree<E> {
-    fn set_summarizer(&self, summarize: Summarizer, until: Nanos) {
-        self.summarizer.set(Some((summarize, until)));
-        self.cache.retain_summaries(until);
-    }
-
     fn keeps_summaries(&self) -> bool {
-        self.summarizer.get().is_some_and(|(_, until)| until == NEVER)
+        self.summarizer.get().is_some()
     }
 
     /// `None` if new SSTables get no summaries.
     pub fn start_summaries(&self) -> Option<SummaryBuilder> {
-        let (summarize, until) = self.summarizer.get()?;
-        (self.env.now() < until).then(|| SummaryBuilder::new(summarize))
+        self.summarizer.get().map(SummaryBuilder::new)
     }
 
     /// Returns the bytes written.
     pub async fn finish_summaries(&self, builder: SummaryBuilder, table: &Table<E>) -> u64 {
         let summaries = builder.finish(&self.env).await;
         let uid = table.info().uid;
-        let bytes = match self.keeps_summaries() {
-            true => write_summaries(&self.env, table.path(), uid, &summaries).await,
-            false => 0,
-        };
+        let bytes = write_summaries(&self.env, table.path(), uid, &summaries).await;
         table.lacks_summary_file.set(bytes == 0);
         self.cache.insert_summaries(uid, summaries);
         bytes

@@ -350,7 +350,7 @@ impl<E: Env> KeyspaceTree<E> {
         let micros = u64::try_from(now.since(started_at).as_micros()).unwrap_or(u64::MAX);
         self.stats.update(|stats| histogram(stats).record(micros));
         self.wal.pacer().record_request(0, now);
-        self.cache.trim_summaries(now);
+        self.cache.trim_summaries();
     }
 
     async fn read_value_from_disk(

@@ -10,10 +10,10 @@ use crate::node::message::MAX_RECORD_BYTES;
 
 /// Files of summaries outlast a restart. If this changes, they confirm nothing until compactions
 /// have replaced them.
-fn summarize_object(_: &[u8], bytes: &[u8]) -> Option<(u64, u64)> {
+fn summarize_object(_: &[u8], bytes: &[u8]) -> Option<u64> {
     let object = ObjectRef::skim(bytes).ok().filter(|_| bytes.len() <= MAX_RECORD_BYTES)?;
     object.find_lasting_dot().and(object.find_only_sibling()).filter(|only| !only.typed)?;
-    Some((object.hash_head(), 0))
+    Some(object.hash_head())
 }
 
 impl<E: NodeEnv> OpenKeyspace<E> {
@@ -23,7 +23,7 @@ impl<E: NodeEnv> OpenKeyspace<E> {
 
     /// Whether the object is on disk, and known to be a plain, lasting value with this head.
     pub fn confirm_head(&self, engine_key: &[u8], head: u64) -> bool {
-        self.tree.writable().confirm_value(engine_key, head).is_some()
+        self.tree.writable().confirm_value(engine_key, head)
     }
 
     /// Whether the other replicas can be expected to confirm the head of an object on disk: they
