@@ -29,22 +29,12 @@ use std::rc::Rc;
 /// Builds the engine directory `dest` with the keys of `range` from the engines in `sources`.
 ///
 /// The sums of a partition go where its first key belongs, so `range` should not split a partition.
+/// `partition_of_group` names the partition of each group of sums.
 ///
 /// The sources must be closed, must have been flushed, and must own disjoint key ranges. New writes
 /// in `dest` get higher sequence numbers than all writes of the sources. `dest` is durable when
 /// this returns. The manifest is written last, so an interrupted call leaves none, and the next
 /// call starts over.
-pub async fn link_into<E: Env>(
-    env: &E,
-    sources: &[PathBuf],
-    dest: &Path,
-    range: &ScanRange,
-    options: &Options,
-) -> Result<()> {
-    link_with_groups(env, sources, dest, (range, |group| group), options).await
-}
-
-/// Like [`link_into`], for a caller with several groups of sums per partition.
 pub async fn link_with_groups<E: Env>(
     env: &E,
     sources: &[PathBuf],

@@ -227,33 +227,10 @@ impl EngineStats {
         wal + self.flush_bytes + self.compaction_write_bytes + self.manifest_bytes
     }
 
-    /// Bytes written to the device per byte of keys and values applied; 0 without writes.
-    pub fn write_amplification(&self) -> f64 {
-        compute_ratio(self.device_bytes(), self.user_bytes)
-    }
-
-    /// SSTables probed per point read.
-    pub fn read_amplification(&self) -> f64 {
-        compute_ratio(self.table_probes, self.gets)
-    }
-
-    /// Bytes of all SSTables and blob files per byte of the last level: an estimate, because the
-    /// levels above it may hold new keys or newer versions.
-    pub fn space_amplification(&self) -> f64 {
-        compute_ratio(self.table_bytes, self.last_level_bytes)
-    }
-
     /// Bytes read from the device by point reads, scans, compactions and scrub.
     pub fn device_read_bytes(&self) -> u64 {
         let foreground = self.block_read_bytes + self.scan_read_bytes;
         foreground + self.compaction_read_bytes + self.scrub_bytes
-    }
-
-    /// Bytes written to SSTables per byte of keys and values applied; 0 without writes. Unlike
-    /// [`EngineStats::write_amplification`] it is defined for a single keyspace, since WAL and
-    /// manifest are shared.
-    pub fn table_write_amplification(&self) -> f64 {
-        compute_ratio(self.flush_bytes + self.compaction_write_bytes, self.user_bytes)
     }
 
     /// Share of block lookups that hit the cache.
@@ -347,27 +324,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amplifications_are_ratios_of_the_counters() {
+    fn device_bytes_and_rates_follow_from_the_counters() {
         let stats = EngineStats {
-            user_bytes: 100,
             wal_bytes: 110,
             flush_bytes: 100,
             compaction_write_bytes: 280,
             manifest_bytes: 10,
-            gets: 10,
             table_probes: 15,
             filter_skips: 45,
             scan_filter_skips: 3,
             scan_filter_probes: 1,
-            table_bytes: 360,
-            last_level_bytes: 300,
             ..EngineStats::default()
         };
-        assert_eq!(EngineStats::default().write_amplification(), 0.0);
-        assert_eq!(stats.write_amplification(), 5.0);
-        assert_eq!(stats.table_write_amplification(), 3.8);
-        assert_eq!(stats.read_amplification(), 1.5);
-        assert_eq!(stats.space_amplification(), 1.2);
+        assert_eq!(EngineStats::default().filter_skip_rate(), 0.0);
+        assert_eq!(stats.device_bytes(), 500);
         assert_eq!(stats.filter_skip_rate(), 0.75);
         assert_eq!(stats.scan_filter_skip_rate(), 0.75);
     }

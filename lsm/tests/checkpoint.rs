@@ -174,7 +174,6 @@ fn write_to_engine_or_checkpoint_leaves_the_other_unchanged() {
         put(&engine, b"wal", b"1").await;
         let made = engine.checkpoint(&make_checkpoint_path(0)).await.unwrap();
         assert_eq!(made.tables, 1);
-        assert_eq!(made.seq, engine.visible_seq());
         assert!(made.copied_bytes > 0 && made.linked_bytes > 0);
         let copy = open_engine(&env, &make_checkpoint_path(0), &options).await;
         put(&engine, b"engine", b"2").await;

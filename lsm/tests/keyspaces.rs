@@ -9,7 +9,8 @@ use coronet_lsm::{
 };
 use coronet_sim::{Faults, Sim, SimEnv};
 use engine_support::{
-    DIR, TestEngine, list_files, make_key, make_value, open_engine, put_entry, write_batch,
+    DIR, TestEngine, link_into, list_files, make_key, make_value, open_engine, put_entry,
+    write_batch,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -354,9 +355,7 @@ fn change_of_cores_preserves_keyspaces() {
         let dest = std::path::Path::new("/data/new");
         let range = ScanRange { start: Vec::new(), end: Some(b"m".to_vec()) };
         let sources = [std::path::PathBuf::from(DIR)];
-        coronet_lsm::reshard::link_into(&env, &sources, dest, &range, &Options::tiny())
-            .await
-            .unwrap();
+        link_into(&env, &sources, dest, &range, &Options::tiny()).await.unwrap();
         let engine = Engine::open(env.clone(), dest, Options::tiny()).await.unwrap();
         let a = engine.keyspace(A).unwrap();
         assert_eq!(engine.get(b"k").await.unwrap(), Some(b"default".to_vec()));

@@ -1,11 +1,11 @@
 //! Scans for some leaves: what they return, and what they read.
 
 use crate::engine_support::{
-    DIR, TestEngine, collect_entries, draw_policy, list_files, make_value, open_engine, write_batch,
+    DIR, TestEngine, collect_entries, draw_policy, link_into, list_files, make_value, open_engine,
+    write_batch,
 };
 use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_table;
-use coronet_lsm::reshard::link_into;
 use coronet_lsm::{Engine, Options, ScanOptions, ScanRange, WriteBatch, leaf_of_key};
 use coronet_sim::{Rng, Sim, SimEnv, for_each_seed};
 use std::path::Path;

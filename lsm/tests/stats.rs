@@ -68,11 +68,10 @@ fn byte_counters_match_the_file_sizes() {
         assert_eq!(stats.flush_bytes, first);
         assert_eq!(stats.table_bytes, first);
         assert_eq!(stats.last_level_bytes, first);
-        assert_eq!(stats.space_amplification(), 1.0);
         let wal = stats.wal_bytes + stats.wal_preallocated_bytes;
         let device = wal + first + stats.manifest_bytes;
-        assert_eq!(stats.write_amplification(), device as f64 / (KEYS * ENTRY_BYTES) as f64);
-        assert_eq!(stats.table_write_amplification(), first as f64 / (KEYS * ENTRY_BYTES) as f64);
+        assert_eq!(stats.device_bytes(), device);
+        assert_eq!(stats.compaction_write_bytes, 0);
 
         // Overwrite all keys: the compaction reads both SSTables and drops half of the entries.
         for n in 0..KEYS {
@@ -258,7 +257,7 @@ fn keyspace_counters_add_up_even_after_a_drop() {
         assert_eq!(all.user_bytes, default.user_bytes + other.user_bytes);
         assert_eq!(all.flush_bytes, default.flush_bytes + other.flush_bytes);
         assert_eq!(all.table_bytes, sum_sstable_bytes(&env).await);
-        assert_eq!(all.space_amplification(), 1.0);
+        assert_eq!(all.table_bytes, all.last_level_bytes);
 
         engine.drop_keyspace(OTHER).await.unwrap();
         let after = engine.stats();

@@ -4,13 +4,12 @@
 use crate::engine_support;
 
 use coronet_lsm::env::Env;
-use coronet_lsm::reshard::link_into;
 use coronet_lsm::{
     Engine, Keyspace, KeyspaceId, KeyspaceOptions, Millis, Options, ScanRange, SummedPut, SyncMode,
     WriteBatch,
 };
 use coronet_sim::{Sim, SimEnv};
-use engine_support::{TestEngine, compute_expiry, list_files, open_engine, sleep_until};
+use engine_support::{TestEngine, compute_expiry, link_into, list_files, open_engine, sleep_until};
 use std::path::Path;
 use std::time::Duration;
 

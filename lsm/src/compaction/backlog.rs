@@ -65,7 +65,7 @@ pub(super) fn pick_backlog(
         Some(_) if is_tiered(level + 1) => pick_into_new_run(shape, level, context),
         // An unreadable SSTable blocks the batch. A single run can pass it table by table.
         None if !is_tiered(level) => {
-            pick_in_place(shape, level, select_oldest(&shape.levels[level]), context)
+            pick_in_place(shape, level, select_oldest(&shape.levels[level]))
                 .filter(|pick| context.can_run(pick))
         }
         _ => None,

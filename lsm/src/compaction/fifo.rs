@@ -53,7 +53,7 @@ fn pick_window(
     while !runs.is_empty() {
         let (newer, window) = split_oldest_window(runs, policy);
         let pick = select_inputs(window, !newer.is_empty())
-            .and_then(|inputs| pick_in_place(shape, 0, inputs, context))
+            .and_then(|inputs| pick_in_place(shape, 0, inputs))
             .filter(|pick| context.can_run(pick));
         if pick.is_some() {
             return pick;
@@ -70,9 +70,7 @@ fn pick_smallest(shape: &Shape, context: &PickContext<'_>) -> Option<CompactionP
         .windows(FAN_IN)
         .filter(|runs| can_read_runs(runs, context))
         .min_by_key(|runs| sum_bytes(runs));
-    smallest
-        .filter(|_| runs.len() > MAX_RUNS)
-        .and_then(|inputs| pick_in_place(shape, 0, inputs, context))
+    smallest.filter(|_| runs.len() > MAX_RUNS).and_then(|inputs| pick_in_place(shape, 0, inputs))
 }
 
 fn can_read_runs(runs: &[RunShape], context: &PickContext<'_>) -> bool {
@@ -148,7 +146,7 @@ fn pick_expired(
             && (due.is_some() || has_ended())
             && can_read_runs(&runs[at..at + 2], context)
         {
-            return pick_in_place(shape, 0, &runs[at..at + 2], context);
+            return pick_in_place(shape, 0, &runs[at..at + 2]);
         }
         Some(expired::pick_in_place(Action::Compact, level, run, vec![due?]))
     })

@@ -97,7 +97,7 @@ pub(super) fn pick_whole_tree(shape: &Shape, context: &PickContext<'_>) -> Optio
     }
     let last = shape.last_level().max(1);
     pick_move(shape, 0, last)
-        .or_else(|| pick_in_place(shape, last, select_oldest(&shape.levels[last]), context))
+        .or_else(|| pick_in_place(shape, last, select_oldest(&shape.levels[last])))
 }
 
 /// Makes the oldest run of the levels `first..target` the newest run of `target`.

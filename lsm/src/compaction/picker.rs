@@ -139,7 +139,7 @@ pub(super) fn pick_for_level(
     let pick = match level {
         0 => pick_level0(shape, policy, context),
         _ if shape.can_compact_in_place(policy, level) => {
-            pick_in_place(shape, level, select_oldest(&shape.levels[level]), context)
+            pick_in_place(shape, level, select_oldest(&shape.levels[level]))
         }
         _ => pick_level(shape, policy, level, context),
     };
@@ -187,7 +187,7 @@ fn pick_level0(
         .flatten();
     let moved = single.filter(|pick| pick.action == Action::Move);
     let skipping =
-        || pick_skipping_level1(shape, policy, runs, context).filter(|pick| context.can_run(pick));
+        || pick_skipping_level1(shape, policy, runs).filter(|pick| context.can_run(pick));
     Some(moved.or_else(skipping).unwrap_or(all))
 }
 
@@ -198,7 +198,6 @@ fn pick_skipping_level1(
     shape: &Shape,
     policy: &TreePolicy,
     runs: &[RunShape],
-    context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
     let is_leveled = (1..=2).all(|level| policy.runs(level, shape.last_level()) == 1);
     if !is_leveled {
@@ -229,7 +228,6 @@ pub(super) fn pick_in_place(
     shape: &Shape,
     level: usize,
     runs: &[RunShape],
-    context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
     let (newest, older) = runs.split_first()?;
     build_pick(shape, level, &select_all(older), Output { level, run: Some(newest) })

@@ -23,9 +23,6 @@ const COPY_CHUNK_BYTES: u64 = 1 << 20;
 /// Contents of a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The checkpoint includes everything up to this sequence number, and possibly newer
-    /// uncommitted writes.
-    pub seq: Seq,
     /// Number of SSTables.
     pub tables: u64,
     /// Size of the SSTables and blob files, which share their disk space with the engine.
@@ -67,7 +64,7 @@ impl<E: Env> Engine<E> {
         let parent = dir.parent().unwrap_or(dir);
         env.sync_dir(parent).await.map_err(|e| Error::io("sync", parent, &e))?;
         let tables = snapshot.state.tables.len() as u64;
-        Ok(Checkpoint { seq: snapshot.seq, tables, linked_bytes, copied_bytes })
+        Ok(Checkpoint { tables, linked_bytes, copied_bytes })
     }
 }
 
@@ -75,7 +72,6 @@ impl<E: Env> Engine<E> {
 struct Snapshot<E: Env> {
     engine: Rc<EngineInner<E>>,
     state: ManifestState,
-    seq: Seq,
     segments: Vec<PinnedSegment<E::File>>,
     /// Prevents the deletion of the SSTables.
     versions: Vec<Rc<Version<E>>>,
@@ -89,7 +85,6 @@ impl<E: Env> Snapshot<E> {
         let take = |state: &ManifestState| Snapshot {
             engine: engine.clone(),
             state: ManifestState::default(),
-            seq: engine.wal.visible_seq(),
             segments: engine.wal.pin(state.counters.wal_floor),
             versions: engine.trees.borrow().values().map(|tree| tree.versions.current()).collect(),
             pinned: (engine.trees.borrow().values())

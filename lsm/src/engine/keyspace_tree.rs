@@ -43,7 +43,7 @@ pub(crate) struct KeyspaceTree<E: Env> {
     pub versions: VersionSet<E>,
     /// Identifies this keyspace in the row cache. A new one invalidates all of its rows.
     pub row_namespace: Cell<RowNamespace>,
-    /// With the time until which new SSTables get summaries.
+    /// `None` if SSTables get no summaries.
     pub summarizer: Cell<Option<crate::Summarizer>>,
     pub head_cutter: Cell<Option<HeadCutter>>,
     pub flusher: Flusher,

@@ -186,7 +186,7 @@ impl<E: Env> Keyspace<E> {
         self.tree.get_cached(key, self.engine.visible_seq(), f)
     }
 
-    /// See [`Engine::get_latest_cached`].
+    /// Like [`Self::get_cached`], but includes uncommitted writes: the base of a read-modify-write.
     pub fn get_latest_cached<R, F>(&self, key: &[u8], f: F) -> Result<CachedRead<R, F>>
     where
         F: FnOnce(Option<&[u8]>) -> R,
@@ -230,7 +230,7 @@ impl<E: Env> Keyspace<E> {
         self.tree.get_or_refuse(key, self.engine.visible_seq(), max_queued_bytes).await
     }
 
-    /// See [`Engine::get_with`].
+    /// Passes the newest committed value to `f` without copying it.
     pub async fn get_with<R, F>(&self, key: &[u8], f: F) -> Result<R>
     where
         F: FnOnce(Option<&[u8]>) -> R,
@@ -324,7 +324,7 @@ impl<E: Env> Keyspace<E> {
         self.tree.accept_loss(range, Some(generation)).await
     }
 
-    /// See [`Engine::policy`].
+    /// The compaction policy in force.
     pub fn policy(&self) -> CompactionPolicy {
         (*self.tree.compactor.policy()).clone()
     }

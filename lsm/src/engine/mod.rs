@@ -177,15 +177,6 @@ impl<E: Env> Engine<E> {
         self.default_tree.get_cached(key, self.visible_seq(), f)
     }
 
-    /// Like [`Engine::get_cached`], but includes uncommitted writes: the base of a
-    /// read-modify-write.
-    pub fn get_latest_cached<R, F>(&self, key: &[u8], f: F) -> Result<CachedRead<R, F>>
-    where
-        F: FnOnce(Option<&[u8]>) -> R,
-    {
-        self.default_tree.get_cached(key, Seq(u64::MAX), f)
-    }
-
     /// Prefetches into the processor cache what reads or writes of these keys need, so that the
     /// memory latencies of a group overlap. Affects only speed.
     ///
@@ -208,14 +199,6 @@ impl<E: Env> Engine<E> {
     /// The newest committed value.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.default_tree.get(key, self.visible_seq()).await
-    }
-
-    /// Passes the newest committed value to `f` without copying it.
-    pub async fn get_with<R, F>(&self, key: &[u8], f: F) -> Result<R>
-    where
-        F: FnOnce(Option<&[u8]>) -> R,
-    {
-        self.default_tree.get_with(key, self.visible_seq(), f).await
     }
 
     /// The newest value, committed or not.
@@ -253,11 +236,6 @@ impl<E: Env> Engine<E> {
             tree.ignore_if_dropped(compacted)?;
         }
         self.default_tree.check_readable()
-    }
-
-    /// The compaction policy in force.
-    pub fn policy(&self) -> CompactionPolicy {
-        (*self.default_tree.compactor.policy()).clone()
     }
 
     /// Changes the compaction policy. The change is durable and overrides [`Options::compaction`]

@@ -126,11 +126,6 @@ impl Drop for MetadataSlots {
 }
 
 impl<E: Env> Table<E> {
-    /// Memory of the top-level index and of the cached index blocks and filter blocks, bytes.
-    pub fn memory_bytes(&self) -> usize {
-        self.slots.memory_bytes()
-    }
-
     /// The index of the index blocks.
     pub(crate) fn top_index(&self) -> &Rc<Index> {
         &self.layout.top

@@ -41,7 +41,7 @@ pub use search::{Hit, Lookup};
 pub use writer::TableWriter;
 
 use crate::env::Env;
-use crate::{BlockCache, Result, Seq, TableUid};
+use crate::{Seq, TableUid};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -144,28 +144,6 @@ impl<E: Env> VirtualTable<E> {
     /// Whether `key` lies between [`VirtualTable::smallest`] and [`VirtualTable::largest`].
     pub fn covers(&self, key: &[u8]) -> bool {
         self.bounds.contains(key) && self.table.covers(key)
-    }
-
-    /// [`Table::get_cached`] within the bounds.
-    pub fn get_cached(&self, cache: &BlockCache, key: &[u8], hash: u64, at: Seq) -> Result<Lookup> {
-        if !self.bounds.contains(key) {
-            return Ok(Lookup::Absent);
-        }
-        self.table.get_cached(cache, key, hash, at)
-    }
-
-    /// [`Table::get`] within the bounds.
-    pub async fn get(
-        &self,
-        cache: &BlockCache,
-        key: &[u8],
-        hash: u64,
-        at: Seq,
-    ) -> Result<Option<Hit>> {
-        if !self.bounds.contains(key) {
-            return Ok(None);
-        }
-        self.table.get(cache, key, hash, at).await
     }
 }
 

@@ -9,11 +9,11 @@ mod patched;
 mod space;
 
 use crate::engine_support::{
-    DIR, TestEngine, collect_entries, list_files, make_key, make_value, open_engine, put_entry,
+    DIR, TestEngine, collect_entries, link_into, list_files, make_key, make_value, open_engine,
+    put_entry,
 };
 use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_blob_file;
-use coronet_lsm::reshard::link_into;
 use coronet_lsm::{CachedRead, Codec, Engine, Error, KeyspaceId, Options, ScanRange};
 use coronet_sim::{Latency, Sim, SimEnv};
 use futures_util::FutureExt;
@@ -115,7 +115,8 @@ fn compactions_do_not_rewrite_blobs() {
             fill_engine(env, &engine).await;
             check_keys(&engine, 0..KEYS).await;
             let stats = engine.stats();
-            let amplification = stats.table_write_amplification();
+            let written = stats.flush_bytes + stats.compaction_write_bytes;
+            let amplification = written as f64 / stats.user_bytes as f64;
             assert!(expected.contains(&amplification), "{blob_threshold}: {amplification}");
             assert_eq!(stats.blob_relocated_bytes, 0);
             assert!(stats.table_bytes > LIVE_BYTES);

@@ -227,7 +227,8 @@ fn long_compaction_resumes_after_crashes() {
         env = if restarts % 2 == 0 { sim.crash(&env) } else { sim.kill(&env) };
         restarts += 1;
         let reopened = sim.block_on(open_engine(&env, build_level_0_options()));
-        assert_eq!(reopened.policy(), build_one_run_policy(), "the policy is stored");
+        let policy = reopened.keyspace(coronet_lsm::KeyspaceId::DEFAULT).unwrap().policy();
+        assert_eq!(policy, build_one_run_policy(), "the policy is stored");
         assert_eq!(sim.block_on(collect_entries(&reopened, ScanRange::default())), expected);
         if reopened.stats().level_runs[1] <= 1 {
             break;

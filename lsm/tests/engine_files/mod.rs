@@ -5,10 +5,9 @@ mod change_of_cores;
 use crate::engine_support;
 
 use coronet_lsm::env::{Env, OpenMode};
-use coronet_lsm::reshard::link_into;
 use coronet_lsm::{CompactionPolicy, Engine, Error, Options, ScanRange, WriteBatch};
 use coronet_sim::{Latency, Sim, SimEnv, for_each_seed};
-use engine_support::{DIR, make_value, put_entry, write_batch};
+use engine_support::{DIR, link_into, make_value, put_entry, write_batch};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -3,7 +3,8 @@
 
 use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_table;
-use coronet_lsm::{Engine, Error, Millis, Options, ScanOptions, SyncMode, WriteBatch};
+use coronet_lsm::reshard::link_with_groups;
+use coronet_lsm::{Engine, Error, Millis, Options, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_sim::{Rng, SimEnv};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,6 +19,17 @@ pub type TestEngine = Engine<SimEnv>;
 
 pub async fn open_engine(env: &SimEnv, options: Options) -> TestEngine {
     Engine::open(env.clone(), Path::new(DIR), options).await.unwrap()
+}
+
+/// Reshards with one group of sums per partition.
+pub async fn link_into(
+    env: &SimEnv,
+    sources: &[PathBuf],
+    dest: &Path,
+    range: &ScanRange,
+    options: &Options,
+) -> Result<(), Error> {
+    link_with_groups(env, sources, dest, (range, |group| group), options).await
 }
 
 /// Commits a batch durably; retries while the engine is busy.

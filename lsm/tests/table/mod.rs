@@ -165,10 +165,9 @@ proptest! {
                     Lookup::NeedsIo => assert!(cache_bytes < 8 << 20),
                 }
                 let is_inside = first <= *key && *key <= last;
+                assert!(want.is_none() || bounded.covers(key) == is_inside);
                 let before = model.keys().map(|(k, _)| k).rfind(|k| *k < key);
                 assert_eq!(table.find_key_before(key).await.unwrap().as_ref(), before);
-                let got = bounded.get(&cache, key, hash, Seq(*at)).await.unwrap();
-                assert_eq!(got.as_ref().map(copy_hit), want.filter(|_| is_inside));
             }
             for options in [CursorOptions::scan(cache.clone()), CursorOptions::compaction()] {
                 let whole = VirtualTable::whole(table.clone());
