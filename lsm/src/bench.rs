@@ -1,4 +1,4 @@
-//! Trees of many SSTables without their data, to measure and test work at the design size.
+//! Trees of many SSTables without their data, to test work at the design size.
 //!
 //! All SSTables are links to one small file, and each has key bounds of its own, as after a change
 //! of the number of cores. Nothing else is special: the tree is opened by [`Engine::open`].
@@ -6,7 +6,6 @@
 use crate::chunks::Chunk;
 use crate::engine::{KeyspaceTree, create_dir};
 use crate::env::Env;
-use crate::scrub::Pass;
 use crate::stats::LEVELS;
 use crate::table::{Table, TableWriter, VirtualTable};
 use crate::version::edit::{ManifestCounters, TableMeta, VersionEdit};
@@ -30,7 +29,6 @@ pub struct LargeTree<E: Env> {
     engine: Engine<E>,
     tree: Rc<KeyspaceTree<E>>,
     table: Rc<Table<E>>,
-    pass: Option<Pass<E>>,
     last_run: RunId,
 }
 
@@ -65,7 +63,7 @@ impl<E: Env> LargeTree<E> {
             Options { compaction: policy, scrub_bytes_per_second: 0, ..Options::default() };
         let engine = Engine::open(env.clone(), dir, options).await?;
         let tree = engine.default_tree.clone();
-        Ok(LargeTree { engine, tree, table, pass: None, last_run })
+        Ok(LargeTree { engine, tree, table, last_run })
     }
 
     pub fn engine(&self) -> &Engine<E> {
@@ -109,23 +107,6 @@ impl<E: Env> LargeTree<E> {
         self.tree.versions.apply_change(change, self.tree.wal.last_seq(), retry).await?;
         self.tree.on_tree_change();
         Ok(())
-    }
-
-    /// Puts level 1 over its capacity for [`LargeTree::try_pick_job`], without waking the
-    /// compaction task.
-    pub fn shrink_level1(&self) {
-        let policy = (*self.tree.compactor.policy()).clone();
-        self.tree.compactor.set_policy(policy.sized(1, self.table.info().file_bytes));
-    }
-
-    /// Picks a compaction; returns whether there is one.
-    pub fn try_pick_job(&self) -> bool {
-        self.tree.pick_job(&self.tree.unreadable_ids()).is_some()
-    }
-
-    /// Runs the next read of a scrub pass.
-    pub async fn scrub_step(&mut self) {
-        self.tree.scrub_step(&mut self.pass).await;
     }
 
     /// The current version, to see what a later one shares with it.

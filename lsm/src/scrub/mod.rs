@@ -203,7 +203,7 @@ impl<E: Env> EngineInner<E> {
 }
 
 /// Progress of a pass over all SSTables of a keyspace.
-pub(crate) struct Pass<E: Env> {
+struct Pass<E: Env> {
     /// Tables left, with the size of their data; the last one is next.
     tables: Vec<(TableId, u64)>,
     /// Size of the tables left, including any that were compacted away since the pass began.
@@ -290,7 +290,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Runs the next read of the current pass, or the first of a new one. Returns the pause until
     /// the next step.
-    pub async fn scrub_step(&self, pass: &mut Option<Pass<E>>) -> Duration {
+    async fn scrub_step(&self, pass: &mut Option<Pass<E>>) -> Duration {
         let progress = match pass {
             Some(progress) => progress,
             None => pass.insert(self.start_pass().await),
