@@ -2,28 +2,21 @@
 
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
+use crate::engine_support::simulate;
+use crate::table::{Model, make_entry};
 use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_table;
 use coronet_lsm::read::{
     CursorOptions, MemtableCursor, MergeCursor, RunCursor, Source, TableCursor, VisibleCursor,
 };
 use coronet_lsm::table::{Bounds, Table, TableWriter, VirtualTable};
-use coronet_lsm::{
-    BlockCache, EntryKind, EntryRef, Memtable, Millis, Options, Seq, TableUid, key_hash,
-};
-use coronet_sim::{Sim, SimEnv};
+use coronet_lsm::{BlockCache, EntryKind, Memtable, Millis, Options, Seq, TableUid, key_hash};
+use coronet_sim::SimEnv;
 use proptest::prelude::*;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-
-type Model = BTreeMap<(Vec<u8>, Reverse<u64>), Option<Vec<u8>>>;
-
-fn make_entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a> {
-    let kind = if value.is_some() { EntryKind::Put } else { EntryKind::Delete };
-    EntryRef { key, seq: Seq(seq), kind, value: value.as_deref().unwrap_or_default() }
-}
 
 async fn write_table(env: &SimEnv, model: &Model) -> VirtualTable<SimEnv> {
     let uid = TableUid(env.random());
@@ -126,9 +119,7 @@ proptest! {
         parts in generate_parts(), is_compaction in any::<bool>(),
         seeks in prop::collection::vec(prop::collection::vec(0u8..4, 0..5), 6),
     ) {
-        let sim = Sim::new(1);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(1, async |env| {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
             let sources = build_sources(&env, &parts, &build_options(is_compaction)).await;
             let mut merge = MergeCursor::new(sources);
@@ -152,9 +143,7 @@ proptest! {
         ats in prop::collection::vec(0u64..210, 4),
         from in prop::collection::vec(0u8..4, 0..5),
     ) {
-        let sim = Sim::new(2);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(2, async |env| {
             let all: Model = parts.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
             for at in ats {
                 let sources = build_sources(&env, &parts, &build_options(false)).await;
@@ -181,9 +170,7 @@ proptest! {
         last in prop::collection::vec(0u8..4, 0..4), from in prop::collection::vec(0u8..4, 0..5),
         is_compaction in any::<bool>(),
     ) {
-        let sim = Sim::new(3);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(3, async |env| {
             let mut run = Vec::new();
             for part in split_at_keys(&parts[3], 20) {
                 let mut table = write_table(&env, &part).await;
@@ -210,12 +197,10 @@ proptest! {
 
 #[test]
 fn visible_cursor_ignores_concurrent_writes() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
     let before: Model = (0..500u32)
         .map(|i| (((i * 2).to_be_bytes().to_vec(), Reverse(u64::from(i) + 1)), Some(vec![1])))
         .collect();
-    sim.block_on(async {
+    simulate(4, async |env| {
         let table = build_memtable(&before);
         let sources = vec![Source::Memtable(MemtableCursor::new(table.clone()))];
         let mut view = VisibleCursor::new(env, MergeCursor::new(sources), Seq(500), Millis(0));
@@ -239,12 +224,10 @@ fn visible_cursor_ignores_concurrent_writes() {
 
 #[test]
 fn scans_read_ahead_and_bypass_the_cache() {
-    let sim = Sim::new(6);
-    let env = sim.node_env("a");
     let model: Model = (0..2000u32)
         .map(|i| ((i.to_be_bytes().to_vec(), Reverse(1)), Some(vec![7; 900])))
         .collect();
-    sim.block_on(async {
+    simulate(6, async |env| {
         let table = write_table(&env, &model).await;
         let file = &table.table;
         let blocks = file.info().data_bytes / 4096;
@@ -266,12 +249,10 @@ fn scans_read_ahead_and_bypass_the_cache() {
 
 #[test]
 fn scans_of_successive_pages_read_a_table_about_once() {
-    let sim = Sim::new(6);
-    let env = sim.node_env("a");
     let to_value = |i: u32| i.to_be_bytes().repeat(225);
     let model: Model =
         (0..4000u32).map(|i| ((i.to_be_bytes().to_vec(), Reverse(1)), Some(to_value(i)))).collect();
-    sim.block_on(async {
+    simulate(6, async |env| {
         let table = write_table(&env, &model).await;
         // The small cache has no room for a span.
         for (cache_bytes, percent) in [(64 << 20, 100..115), (64 << 10, 150..250)] {
@@ -294,11 +275,9 @@ fn scans_of_successive_pages_read_a_table_about_once() {
 
 #[test]
 fn damaged_block_stops_a_merge_cursor_with_an_error() {
-    let sim = Sim::new(5);
-    let env = sim.node_env("a");
     let model: Model =
         (0..200u32).map(|i| ((i.to_be_bytes().to_vec(), Reverse(1)), Some(vec![7; 300]))).collect();
-    sim.block_on(async {
+    simulate(5, async |env| {
         let table = write_table(&env, &model).await;
         let file = &table.table;
         let bytes = env.disk().read_raw(file.path()).unwrap();

@@ -8,7 +8,7 @@ use coronet_lsm::{Engine, Millis, Options, ScanRange, WriteBatch};
 use coronet_sim::{Faults, Rng, Sim, SimEnv, for_each_seed};
 use engine_support::{
     TestEngine, collect_entries, compute_expiry, draw_policy, make_key, make_value, open_engine,
-    put_entry, read_clock, sleep_until, write_batch,
+    put_entry, read_clock, simulate, sleep_until, write_batch,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -110,9 +110,7 @@ fn expired_values_are_freed_while_older_versions_stay_hidden() {
 
 #[test]
 fn half_expired_table_is_rewritten_once() {
-    let sim = Sim::new(3);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(3, async |env| {
         let engine = open_engine(&env, build_options()).await;
         flush_puts(&env, &engine, 200..300, None).await;
         let until = compute_expiry(&env, 5_000);
@@ -142,9 +140,7 @@ fn half_expired_table_is_rewritten_once() {
 
 #[test]
 fn checkpoint_preserves_the_expiry_of_its_tables() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(4, async |env| {
         let engine = open_engine(&env, build_options()).await;
         let until = compute_expiry(&env, 30_000);
         flush_puts(&env, &engine, 0..100, Some(until)).await;
@@ -162,10 +158,8 @@ fn checkpoint_preserves_the_expiry_of_its_tables() {
 /// A rewrite fails for lack of space, and the drop of another SSTable makes room for it.
 #[test]
 fn expired_table_is_dropped_although_a_rewrite_waits_for_space() {
-    let sim = Sim::new(5);
-    let env = sim.node_env("a");
     let options = Options { full_probe_interval: Duration::from_millis(100), ..build_options() };
-    sim.block_on(async {
+    simulate(5, async |env| {
         let engine = open_engine(&env, options).await;
         let first = compute_expiry(&env, 10_000);
         let second = compute_expiry(&env, 20_000);

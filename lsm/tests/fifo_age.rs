@@ -8,7 +8,7 @@ use coronet_lsm::env::{Env, Nanos};
 use coronet_lsm::{CompactionPolicy, Options, WriteBatch};
 use coronet_sim::{Sim, SimEnv};
 use engine_support::{
-    TestEngine, compute_expiry, make_key, make_value, open_engine, put_entry, write_batch,
+    TestEngine, compute_expiry, make_key, make_value, open_engine, put_entry, simulate, write_batch,
 };
 use std::time::Duration;
 
@@ -32,9 +32,7 @@ async fn sleep_until_elapsed(env: &SimEnv, start: Nanos, after: Duration) {
 
 #[test]
 fn entry_expires_in_time_although_writes_are_rare() {
-    let sim = Sim::new(1);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(1, async |env| {
         let engine = open_engine(&env, build_fifo_options()).await;
         // Start at an arbitrary time after the opening.
         env.sleep(Duration::from_millis(123_456)).await;
@@ -121,9 +119,7 @@ fn entry_that_expired_while_closed_is_dropped_after_opening() {
 
 #[test]
 fn switch_to_fifo_flushes_old_memtable_entries() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(4, async |env| {
         let options = Options { compaction: CompactionPolicy::leveled(), ..build_fifo_options() };
         let engine = open_engine(&env, options).await;
         put_entry(&env, &engine, &make_key(0), b"v").await;
@@ -141,9 +137,7 @@ fn switch_to_fifo_flushes_old_memtable_entries() {
 /// The number of sorted runs matters: a read of an absent key probes the filter of each.
 #[test]
 fn sorted_runs_stay_few_and_entries_are_written_twice() {
-    let sim = Sim::new(5);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(5, async |env| {
         let engine = open_engine(&env, build_fifo_options()).await;
         let start = env.now();
         for n in 0..600 {
@@ -174,9 +168,7 @@ fn sorted_runs_stay_few_and_entries_are_written_twice() {
 /// No later read or write could evict the blocks, so the drop has to.
 #[test]
 fn blocks_of_dropped_tables_leave_the_cache() {
-    let sim = Sim::new(3);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(3, async |env| {
         let engine = open_engine(&env, build_fifo_options()).await;
         for n in 0..100 {
             put_entry(&env, &engine, &make_key(n), &make_value(n, 500)).await;

@@ -6,7 +6,7 @@ use crate::engine_support;
 use coronet_lsm::env::Env;
 use coronet_lsm::{Error, KeyspaceId, KeyspaceOptions, Options, SyncMode, WriteBatch};
 use coronet_sim::{Faults, Sim, SimEnv, for_each_seed};
-use engine_support::{TestEngine, delete_key, make_key, make_value, open_engine};
+use engine_support::{TestEngine, delete_key, make_key, make_value, open_engine, simulate};
 use std::time::Duration;
 
 fn build_options() -> Options {
@@ -118,9 +118,7 @@ async fn check_recovery(env: &SimEnv, engine: &TestEngine) {
 #[test]
 fn puts_resume_after_a_manifest_change_found_no_space() {
     for_each_seed(0..4, |seed| {
-        let sim = Sim::new(seed);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(seed, async |env| {
             let engine = open_engine(&env, build_options()).await;
             env.sleep(Duration::from_secs(1)).await;
             freeze_disk_usage(&env);
@@ -135,9 +133,7 @@ fn puts_resume_after_a_manifest_change_found_no_space() {
 #[test]
 fn batch_larger_than_a_segment_gets_the_space_of_the_reserve() {
     for_each_seed(0..4, |seed| {
-        let sim = Sim::new(seed);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(seed, async |env| {
             let engine = open_engine(&env, build_options()).await;
             env.sleep(Duration::from_secs(1)).await;
             freeze_disk_usage(&env);

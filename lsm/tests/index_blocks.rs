@@ -1,11 +1,12 @@
 //! Damage of index blocks and filter blocks that are not in memory.
 
 use crate::engine_support::{
-    TestEngine, collect_entries, list_files, make_key, make_value, open_engine, write_batch,
+    TestEngine, collect_entries, list_files, make_key, make_value, open_engine, simulate,
+    write_batch,
 };
 use coronet_lsm::env::Env;
 use coronet_lsm::{CachedRead, Error, Options, ScanRange, WriteBatch};
-use coronet_sim::{Sim, SimEnv};
+use coronet_sim::SimEnv;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -63,9 +64,7 @@ async fn count_unreadable_keys(engine: &TestEngine) -> usize {
 fn only_damage_of_both_copies_of_an_index_block_loses_keys() {
     let cases = [[0, 1], [1, 2], [0, 2]].into_iter();
     for (parts, is_unreadable) in cases.flat_map(|parts| [(parts, false), (parts, true)]) {
-        let sim = Sim::new(1);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(1, async |env| {
             let (path, offsets) = write_table(&env).await;
             for offset in parts.map(|part| offsets[part]) {
                 match is_unreadable {
@@ -87,9 +86,7 @@ fn only_damage_of_both_copies_of_an_index_block_loses_keys() {
 
 #[test]
 fn reads_skip_an_index_block_whose_loss_was_accepted() {
-    let sim = Sim::new(1);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(1, async |env| {
         let (path, [first, _, second]) = write_table(&env).await;
         env.disk().flip(&path, first, 1).unwrap();
         env.disk().flip(&path, second, 1).unwrap();
@@ -110,9 +107,7 @@ fn reads_skip_an_index_block_whose_loss_was_accepted() {
 #[test]
 fn bad_filter_block_is_not_read_again_until_a_scrub_finds_it_intact() {
     for is_unreadable in [false, true] {
-        let sim = Sim::new(1);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(1, async |env| {
             let (path, [_, filter, _]) = write_table(&env).await;
             match is_unreadable {
                 true => env.disk().break_sector(&path, filter).unwrap(),

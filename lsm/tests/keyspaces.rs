@@ -9,7 +9,7 @@ use coronet_lsm::{
 };
 use coronet_sim::{Faults, Sim, SimEnv};
 use engine_support::{
-    DIR, TestEngine, link_into, list_files, make_key, make_value, open_engine, put_entry,
+    DIR, TestEngine, link_into, list_files, make_key, make_value, open_engine, put_entry, simulate,
     write_batch,
 };
 use std::collections::BTreeSet;
@@ -89,9 +89,7 @@ fn same_key_has_its_own_value_in_every_keyspace() {
 
 #[test]
 fn batch_over_several_keyspaces_is_atomic() {
-    let sim = Sim::new(2);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(2, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let a = engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
         commit_put(&env, &a, b"gone", b"x").await;
@@ -148,10 +146,8 @@ fn idle_keyspace_does_not_retain_the_wal() {
 
 #[test]
 fn keyspaces_share_the_memtable_budget() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
     let options = Options { memtable_bytes: 256 << 10, ..Options::tiny() };
-    sim.block_on(async {
+    simulate(4, async |env| {
         let engine = open_engine(&env, options.clone()).await;
         let mut keyspaces = Vec::new();
         for id in 1..=6 {
@@ -174,11 +170,9 @@ fn keyspaces_share_the_memtable_budget() {
 #[test]
 fn keyspaces_share_the_memory_that_waits_for_flushes_and_a_drop_or_a_flush_frees_it() {
     for is_dropped in [false, true] {
-        let sim = Sim::new(4);
-        let env = sim.node_env("a");
         let options =
             Options { memtable_bytes: 256 << 10, max_wal_bytes: 64 << 20, ..Options::tiny() };
-        sim.block_on(async {
+        simulate(4, async |env| {
             let engine = open_engine(&env, options.clone()).await;
             let path_contains = Some(".sst".to_owned());
             env.disk().set_faults(Faults {
@@ -266,9 +260,7 @@ fn dropped_keyspace_frees_its_files_and_its_id() {
 
 #[test]
 fn keyspace_with_many_tables_is_dropped_in_steps() {
-    let sim = Sim::new(15);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(15, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let a = engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
         for n in 0..1_000 {
@@ -322,9 +314,7 @@ fn options_are_validated_applied_live_and_stored() {
 
 #[test]
 fn keyspace_durability_applies_to_its_writes() {
-    let sim = Sim::new(7);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(7, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let options =
             KeyspaceOptions { durability: Some(SyncMode::Buffered), ..KeyspaceOptions::default() };
@@ -339,10 +329,8 @@ fn keyspace_durability_applies_to_its_writes() {
 
 #[test]
 fn change_of_cores_preserves_keyspaces() {
-    let sim = Sim::new(8);
-    let env = sim.node_env("a");
     let options = KeyspaceOptions { block_bytes: Some(2048), ..KeyspaceOptions::default() };
-    sim.block_on(async {
+    simulate(8, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let a = engine.create_keyspace(A, options.clone()).await.unwrap();
         put_entry(&env, &engine, b"k", b"default").await;

@@ -2,7 +2,7 @@
 
 use crate::engine_support::{
     DIR, TestEngine, collect_entries, draw_policy, link_into, list_files, make_value, open_engine,
-    write_batch,
+    simulate, write_batch,
 };
 use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_table;
@@ -108,9 +108,7 @@ async fn write_one_table(env: &SimEnv, value_bytes: usize) -> TestEngine {
 #[test]
 fn scan_of_one_leaf_reads_only_its_blocks_and_blobs() {
     for value_bytes in [1000, 4000] {
-        let sim = Sim::new(1);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(1, async |env| {
             let engine = write_one_table(&env, value_bytes).await;
             let before = env.disk().stats().read_bytes;
             let found = collect_entries(&engine, select_leaves(&[leaf_of_key(&make_key(0))]))
@@ -126,9 +124,7 @@ fn scan_of_one_leaf_reads_only_its_blocks_and_blobs() {
 
 #[test]
 fn damaged_leaf_map_hides_no_key_and_is_rewritten() {
-    let sim = Sim::new(1);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(1, async |env| {
         let engine = write_one_table(&env, 100).await;
         let leaves = select_leaves(&[0, 1, 2, 3, 4, 5, 6, 7]);
         let expected = collect_entries(&engine, leaves.clone()).await;

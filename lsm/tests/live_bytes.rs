@@ -5,7 +5,7 @@ use coronet_lsm::env::Env;
 use coronet_lsm::{KeyspaceId, Options};
 use coronet_sim::Sim;
 
-use crate::engine_support::{delete_key, make_key, make_value, open_engine, put_entry};
+use crate::engine_support::{delete_key, make_key, make_value, open_engine, put_entry, simulate};
 
 const KEY_BYTES: usize = 10;
 /// Of each value; the rest stands for metadata.
@@ -52,9 +52,7 @@ fn estimate_omits_replaced_and_deleted_values_and_metadata() {
 
 #[test]
 fn small_entries_between_large_ones_are_sampled_as_often() {
-    let sim = Sim::new(1);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(1, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let mut live = 0;
         for n in 0..4000 {

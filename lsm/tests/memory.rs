@@ -4,8 +4,8 @@
 use crate::engine_support;
 
 use coronet_lsm::{EngineStats, KeyspaceId, KeyspaceOptions, Options, SyncMode, WriteBatch};
-use coronet_sim::{Sim, SimEnv};
-use engine_support::{TestEngine, make_key, make_value, open_engine, write_batch};
+use coronet_sim::SimEnv;
+use engine_support::{TestEngine, make_key, make_value, open_engine, simulate, write_batch};
 
 const KEYS: u64 = 12_000;
 
@@ -60,9 +60,7 @@ fn check_budget(stats: &EngineStats, total: u64) {
 
 #[test]
 fn indexes_and_filters_count_toward_the_cache_budget() {
-    let sim = Sim::new(1);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(1, async |env| {
         let total = 96 << 10;
         let engine = open_engine(&env, build_options(total)).await;
         fill_engine(&env, &engine).await;
@@ -86,9 +84,7 @@ fn indexes_and_filters_count_toward_the_cache_budget() {
 
 #[test]
 fn table_of_default_size_needs_four_kilobytes() {
-    let sim = Sim::new(3);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(3, async |env| {
         // The SSTable gets as many blocks and keys as one of 64 MiB with values of 1 KiB.
         let options = Options {
             block_bytes: 512,
@@ -116,9 +112,7 @@ fn table_of_default_size_needs_four_kilobytes() {
 
 #[test]
 fn keyspaces_share_the_memory_of_flushed_memtables() {
-    let sim = Sim::new(2);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(2, async |env| {
         let memtable_bytes = 3 << 20;
         let options = Options {
             memtable_bytes,
@@ -152,9 +146,7 @@ fn keyspaces_share_the_memory_of_flushed_memtables() {
 
 #[test]
 fn compaction_frees_the_cached_blocks_of_its_inputs() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(4, async |env| {
         let engine = open_engine(&env, build_options(64 << 20)).await;
         let mut cached = Vec::new();
         for _ in 0..8 {

@@ -5,7 +5,7 @@ use crate::engine_support;
 
 use coronet_lsm::{EngineStats, KeyspaceId, KeyspaceOptions, Options, ScanRange, WriteBatch};
 use coronet_sim::Sim;
-use engine_support::{TestEngine, collect_entries, open_engine, write_batch};
+use engine_support::{TestEngine, collect_entries, open_engine, simulate, write_batch};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -146,9 +146,7 @@ async fn measure_scan(engine: &TestEngine, prefix: &str) -> (usize, u64, u64) {
 
 #[test]
 fn prefix_scan_skips_tables_without_the_prefix() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(4, async |env| {
         let engine = open_engine(&env, build_options()).await;
         // The key ranges of the SSTables exclude none of the prefixes below.
         set_prefix_bytes(&engine, 4).await;
@@ -195,9 +193,7 @@ fn prefix_scan_skips_tables_without_the_prefix() {
 
 #[test]
 fn prefix_scan_skips_tables_within_a_run() {
-    let sim = Sim::new(6);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(6, async |env| {
         let options = Options { filter_prefix_bytes: 4, ..build_options() };
         let engine = open_engine(&env, options).await;
         for group in 0..8 {
@@ -232,9 +228,7 @@ fn prefix_scan_skips_tables_within_a_run() {
 
 #[test]
 fn scan_loads_a_filter_that_is_not_in_memory() {
-    let sim = Sim::new(5);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(5, async |env| {
         let options = Options { cache_bytes: 0, filter_prefix_bytes: 2, ..build_options() };
         let engine = open_engine(&env, options).await;
         flush_keys(&env, &engine, &["a", "z"]).await;
@@ -250,9 +244,7 @@ fn scan_loads_a_filter_that_is_not_in_memory() {
 fn false_negative_of_a_filter_hides_keys() {
     use coronet_probe::{Bug, Watch};
     let _watch = Watch::start(Some(Bug::FilterDeniesPrefix));
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(4, async |env| {
         let engine = open_engine(&env, build_options()).await;
         set_prefix_bytes(&engine, 4).await;
         flush_keys(&env, &engine, &["a", "bob/1", "bob/2", "z"]).await;

@@ -11,6 +11,7 @@ use coronet_lsm::{
 use coronet_sim::{Faults, Sim, SimEnv};
 use engine_support::{
     DIR, TestEngine, list_files, make_key, make_value, open_engine, put_entry, read_block_offsets,
+    simulate,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -142,9 +143,7 @@ fn damaged_range_is_written_again_and_released() {
 
 #[test]
 fn damage_that_is_found_during_a_release_stays_in_quarantine() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(4, async |env| {
         let table = build_engine(&env).await;
         env.disk().flip(&table, read_block_offsets(&env, &table)[2] + 700, 4).unwrap();
         let engine = open_engine(&env, build_options()).await;
@@ -236,9 +235,7 @@ fn engine_opens_without_a_missing_table_and_quarantines_its_keys() {
 
 #[test]
 fn bad_sector_in_a_footer_costs_only_the_keys_of_the_table() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(4, async |env| {
         let table = build_engine(&env).await;
         let len = env.disk().read_raw(&table).unwrap().len() as u64;
         env.disk().break_sector(&table, len - 512).unwrap();
@@ -252,9 +249,7 @@ fn bad_sector_in_a_footer_costs_only_the_keys_of_the_table() {
 /// The disk may be only temporarily unavailable, so the engine must not quarantine the file.
 #[test]
 fn engine_does_not_open_while_a_whole_file_is_unreadable() {
-    let sim = Sim::new(5);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(5, async |env| {
         let table = build_engine(&env).await;
         let path_contains = Some(table.display().to_string());
         env.disk().set_faults(Faults { read_error: 1_000_000, path_contains, ..Faults::none() });

@@ -7,8 +7,10 @@ use crate::engine_support;
 use coronet_lsm::env::{Env, File, OpenMode};
 use coronet_lsm::{CompactionPolicy, WriteBatch};
 use coronet_lsm::{EngineStats, KeyspaceId, KeyspaceOptions, Options, ScanRange, SyncMode};
-use coronet_sim::{Sim, SimEnv};
-use engine_support::{DIR, collect_entries, make_key, make_value, open_engine, put_entry};
+use coronet_sim::SimEnv;
+use engine_support::{
+    DIR, collect_entries, make_key, make_value, open_engine, put_entry, simulate,
+};
 use std::path::Path;
 
 const OTHER: KeyspaceId = KeyspaceId(5);
@@ -46,9 +48,7 @@ fn check_totals(stats: &EngineStats) {
 
 #[test]
 fn byte_counters_match_the_file_sizes() {
-    let sim = Sim::new(1);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(1, async |env| {
         let engine = open_engine(&env, build_options()).await;
         for n in 0..KEYS {
             put_entry(&env, &engine, &make_key(n), &make_value(n, VALUE_BYTES)).await;
@@ -95,9 +95,7 @@ fn byte_counters_match_the_file_sizes() {
 
 #[test]
 fn scan_reads_only_tables_with_keys_in_its_range() {
-    let sim = Sim::new(6);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(6, async |env| {
         let engine = open_engine(&env, build_options()).await;
         for prefix in ["a/", "c/", "e/"] {
             for n in 0..KEYS {
@@ -137,9 +135,7 @@ fn scan_reads_only_tables_with_keys_in_its_range() {
 
 #[test]
 fn reads_are_counted_by_what_they_touch() {
-    let sim = Sim::new(2);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(2, async |env| {
         let engine = open_engine(&env, build_options()).await;
         for n in 0..KEYS {
             put_entry(&env, &engine, &make_key(n), &make_value(n, VALUE_BYTES)).await;
@@ -201,9 +197,7 @@ fn reads_are_counted_by_what_they_touch() {
 
 #[test]
 fn get_counts_every_probed_table() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(4, async |env| {
         // Filters that have to be read from disk count like cached ones.
         let options = Options { cache_bytes: 1, ..build_options() };
         let engine = open_engine(&env, options.clone()).await;
@@ -226,9 +220,7 @@ fn get_counts_every_probed_table() {
 
 #[test]
 fn keyspace_counters_add_up_even_after_a_drop() {
-    let sim = Sim::new(3);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(3, async |env| {
         let engine = open_engine(&env, build_options()).await;
         let other = engine.create_keyspace(OTHER, KeyspaceOptions::default()).await.unwrap();
         put_entry(&env, &engine, b"one", b"1").await;
@@ -272,11 +264,9 @@ fn keyspace_counters_add_up_even_after_a_drop() {
 /// An idle keyspace retains the WAL up to its limit, and then releases all of it at once.
 #[test]
 fn wal_with_the_default_reserve_is_zeroed_once() {
-    let sim = Sim::new(1);
-    let env = sim.node_env("a");
     let reserve_segments = Options::default().reserve_segments;
     let options = Options { reserve_segments, ..Options::tiny() };
-    sim.block_on(async {
+    simulate(1, async |env| {
         let engine = open_engine(&env, options.clone()).await;
         let idle = engine.create_keyspace(OTHER, KeyspaceOptions::default()).await.unwrap();
         for n in 0..2000 {

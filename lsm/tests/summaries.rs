@@ -1,7 +1,9 @@
 //! A summary confirms only the newest value of its key, within a share of the cache.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
-use crate::engine_support::{TestEngine, list_files, make_key, open_engine, read_block_offsets};
+use crate::engine_support::{
+    TestEngine, list_files, make_key, open_engine, read_block_offsets, simulate,
+};
 
 use coronet_lsm::env::Env;
 use coronet_lsm::{KeyspaceId, Millis, Options};
@@ -17,9 +19,7 @@ fn summarize(_: &[u8], value: &[u8]) -> Option<u64> {
 fn replaced_value_is_not_confirmed() {
     for bug in [None, coronet_probe::AVAILABLE.then_some(Bug::SummaryOfOlderTable)] {
         let _watch = Watch::start(bug);
-        let sim = Sim::new(1);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(1, async |env| {
             let engine = open_engine(&env, Options::tiny()).await;
             let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
             tree.keep_summaries(summarize);
@@ -43,9 +43,7 @@ fn replaced_value_is_not_confirmed() {
 
 #[test]
 fn summaries_take_at_most_half_of_the_cache() {
-    let sim = Sim::new(2);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(2, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
         tree.keep_summaries(summarize);
@@ -94,9 +92,7 @@ fn build_large_options() -> Options {
 #[test]
 fn kept_summaries_of_any_size_outlast_a_restart() {
     for keys in [1, 450, 451, 452, 453, 14_559, 14_560, 14_561, 20_000] {
-        let sim = Sim::new(keys);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(keys, async |env| {
             let engine = open_with_summaries(&env, build_large_options()).await;
             flush_version(&engine, keys, 1).await;
             engine.close().await.unwrap();
@@ -111,9 +107,7 @@ fn kept_summaries_of_any_size_outlast_a_restart() {
 
 #[test]
 fn displaced_summaries_return_once_a_compaction_has_made_room() {
-    let sim = Sim::new(3);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(3, async |env| {
         let options = Options { cache_bytes: 128 << 10, ..build_large_options() };
         let engine = open_with_summaries(&env, options).await;
         let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
@@ -140,9 +134,7 @@ fn displaced_summaries_return_once_a_compaction_has_made_room() {
 fn file_of_another_table_confirms_nothing() {
     for bug in [None, coronet_probe::AVAILABLE.then_some(Bug::SummariesOfOtherTable)] {
         let _watch = Watch::start(bug);
-        let sim = Sim::new(3);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(3, async |env| {
             let engine = open_with_summaries(&env, Options::tiny()).await;
             flush_version(&engine, 100, 1).await;
             flush_version(&engine, 100, 2).await;
@@ -167,9 +159,7 @@ fn scrub_replaces_a_damaged_or_missing_file() {
         |file| file[5000] ^= 1,
     ];
     for damage in damages.map(Some).into_iter().chain([None]) {
-        let sim = Sim::new(4);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(4, async |env| {
             let engine = open_with_summaries(&env, build_large_options()).await;
             flush_version(&engine, 1000, 1).await;
             engine.close().await.unwrap();
@@ -196,9 +186,7 @@ fn scrub_replaces_a_damaged_or_missing_file() {
 
 #[test]
 fn scrub_builds_no_summaries_of_a_table_with_an_unreadable_block() {
-    let sim = Sim::new(5);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(5, async |env| {
         let engine = open_engine(&env, build_large_options()).await;
         flush_version(&engine, 1000, 1).await;
         engine.close().await.unwrap();

@@ -9,7 +9,9 @@ use coronet_lsm::{
     WriteBatch,
 };
 use coronet_sim::{Sim, SimEnv};
-use engine_support::{TestEngine, compute_expiry, link_into, list_files, open_engine, sleep_until};
+use engine_support::{
+    TestEngine, compute_expiry, link_into, list_files, open_engine, simulate, sleep_until,
+};
 use std::path::Path;
 use std::time::Duration;
 
@@ -31,9 +33,7 @@ fn read_sum(keyspace: &Keyspace<SimEnv>, group: u16, slot: u8) -> u64 {
 
 #[test]
 fn addition_is_visible_before_its_commit() {
-    let sim = Sim::new(1);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(1, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let keyspace = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
         assert_eq!(keyspace.sums(700), None);
@@ -57,9 +57,7 @@ fn addition_is_visible_before_its_commit() {
 
 #[test]
 fn memtable_with_additions_alone_is_flushed_without_a_table() {
-    let sim = Sim::new(2);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(2, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 1, 2, 3)).await;
         engine.flush().await.unwrap();
@@ -76,9 +74,7 @@ fn memtable_with_additions_alone_is_flushed_without_a_table() {
 
 #[test]
 fn flushed_and_recent_additions_add_up_and_can_cancel() {
-    let sim = Sim::new(2);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(2, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let keyspace = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
         let read_all =
@@ -96,9 +92,7 @@ fn flushed_and_recent_additions_add_up_and_can_cancel() {
 
 #[test]
 fn recreated_keyspace_starts_without_sums() {
-    let sim = Sim::new(3);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(3, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let keyspace = engine.create_keyspace(OTHER, KeyspaceOptions::default()).await.unwrap();
         commit_batch(&engine, &build_addition(OTHER, 1, 1, 1)).await;
@@ -119,9 +113,7 @@ fn recreated_keyspace_starts_without_sums() {
 
 #[test]
 fn sums_stay_when_entries_expire() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(4, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let expiry = compute_expiry(&env, 100);
         let mut batch = build_addition(KeyspaceId::DEFAULT, 0, 0, 1);
@@ -138,9 +130,7 @@ fn sums_stay_when_entries_expire() {
 
 #[test]
 fn checkpoint_has_flushed_and_unflushed_sums() {
-    let sim = Sim::new(5);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(5, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 8, 0, 1)).await;
         engine.flush().await.unwrap();
@@ -163,10 +153,8 @@ fn make_partition_range(from: u16, to: u16) -> ScanRange {
 
 #[test]
 fn sums_follow_their_partition_when_the_number_of_cores_changes() {
-    let sim = Sim::new(6);
-    let env = sim.node_env("a");
     let sources = ["/data/old/0", "/data/old/1"].map(|dir| Path::new(dir).to_owned());
-    sim.block_on(async {
+    simulate(6, async |env| {
         for (n, dir) in sources.iter().enumerate() {
             let engine = Engine::open(env.clone(), dir, Options::tiny()).await.unwrap();
             engine.create_keyspace(OTHER, KeyspaceOptions::default()).await.unwrap();
@@ -230,9 +218,7 @@ fn sums_add_little_to_what_a_flush_writes() {
 
 #[test]
 fn summed_put_is_replayed_and_a_refused_one_leaves_nothing() {
-    let sim = Sim::new(9);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(9, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let ttl = Duration::from_secs(100);
         let options = KeyspaceOptions { default_ttl: Some(ttl), ..KeyspaceOptions::default() };

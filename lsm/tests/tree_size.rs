@@ -1,8 +1,8 @@
 //! Work that must not grow with the number of SSTables.
 
+use crate::engine_support::simulate;
 use coronet_lsm::CompactionPolicy;
 use coronet_lsm::bench::LargeTree;
-use coronet_sim::Sim;
 use std::path::Path;
 
 /// Upper bound of the SSTable references in the chunks that one compaction step copies.
@@ -11,9 +11,7 @@ const MAX_COPIED_TABLES: usize = 260;
 #[test]
 fn versions_share_what_a_flush_or_compaction_step_leaves_unchanged() {
     for tables in [300, 3_000] {
-        let sim = Sim::new(1);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(1, async |env| {
             let tree = LargeTree::create(&env, Path::new("/tree"), tables).await.unwrap();
             for n in 0..20 {
                 let before = tree.snapshot();
@@ -32,9 +30,7 @@ fn versions_share_what_a_flush_or_compaction_step_leaves_unchanged() {
 
 #[test]
 fn run_of_many_tables_moves_in_several_steps() {
-    let sim = Sim::new(2);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(2, async |env| {
         let tree = LargeTree::create(&env, Path::new("/tree"), 500).await.unwrap();
         let engine = tree.engine();
         let before = engine.stats();

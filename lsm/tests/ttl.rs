@@ -11,7 +11,7 @@ use coronet_lsm::{
 use coronet_sim::{Sim, SimEnv};
 use engine_support::{
     TestEngine, collect_entries, compute_expiry, delete_key, make_key, make_value, open_engine,
-    put_entry, read_clock, sleep_until, write_batch,
+    put_entry, read_clock, simulate, sleep_until, write_batch,
 };
 use std::time::Duration;
 
@@ -111,9 +111,7 @@ fn entry_is_visible_until_its_expiry_wherever_it_is_stored() {
 
 #[test]
 fn entry_expired_in_a_memtable_is_flushed_as_a_tombstone() {
-    let sim = Sim::new(11);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(11, async |env| {
         let engine = open_engine(&env, build_options()).await;
         put_entry(&env, &engine, b"k", b"old").await;
         engine.flush().await.unwrap();
@@ -132,9 +130,7 @@ fn entry_expired_in_a_memtable_is_flushed_as_a_tombstone() {
 
 #[test]
 fn compaction_frees_the_space_of_expired_entries() {
-    let sim = Sim::new(12);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(12, async |env| {
         let engine = open_engine(&env, build_options()).await;
         let until = compute_expiry(&env, 5_000);
         for n in 0..300 {
@@ -166,9 +162,7 @@ fn compaction_frees_the_space_of_expired_entries() {
 
 #[test]
 fn open_scan_returns_entries_that_expire_later() {
-    let sim = Sim::new(13);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(13, async |env| {
         let engine = open_engine(&env, build_options()).await;
         let until = compute_expiry(&env, 1_000);
         for n in 0..100 {
@@ -189,9 +183,7 @@ fn open_scan_returns_entries_that_expire_later() {
 
 #[test]
 fn entry_stays_expired_when_the_clock_goes_back() {
-    let sim = Sim::new(14);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(14, async |env| {
         let engine = open_engine(&env, build_options()).await;
         let until = compute_expiry(&env, 100);
         put_expiring_entry(&env, &engine, b"k", b"v", until).await;
@@ -209,9 +201,7 @@ fn entry_stays_expired_when_the_clock_goes_back() {
 #[test]
 fn kept_entry_survives_flush_and_compaction_under_a_clock_that_is_ahead() {
     for (keep_seconds, expected) in [(600, Some(b"v".to_vec())), (0, None)] {
-        let sim = Sim::new(14);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(14, async |env| {
             let engine = open_engine(&env, build_options()).await;
             engine.keep_expired_for(Duration::from_secs(keep_seconds));
             engine.set_wall_micros(env.now(), env.wall_micros() + 3_600_000_000);
@@ -229,13 +219,11 @@ fn kept_entry_survives_flush_and_compaction_under_a_clock_that_is_ahead() {
 
 #[test]
 fn default_ttl_applies_at_the_time_of_the_write() {
-    let sim = Sim::new(15);
-    let env = sim.node_env("a");
     let ttl = |millis| KeyspaceOptions {
         default_ttl: Some(Duration::from_millis(millis)),
         ..KeyspaceOptions::default()
     };
-    sim.block_on(async {
+    simulate(15, async |env| {
         let engine = open_engine(&env, build_options()).await;
         let a = engine.create_keyspace(A, ttl(500)).await.unwrap();
         let written = read_clock(&env);

@@ -1,15 +1,12 @@
 //! A hot blob of several pieces is cached as one value.
 
 use coronet_lsm::{Options, ScanRange};
-use coronet_sim::Sim;
 
-use crate::engine_support::{collect_entries, make_value, open_engine, put_entry};
+use crate::engine_support::{collect_entries, make_value, open_engine, put_entry, simulate};
 
 #[test]
 fn hot_blob_is_cached_once_and_read_in_one_lookup() {
-    let sim = Sim::new(0);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(0, async |env| {
         let options =
             Options { max_value_bytes: 1 << 20, cache_bytes: 16 << 20, ..Options::tiny() };
         let engine = open_engine(&env, options).await;

@@ -1,12 +1,11 @@
 //! FIFO compaction drops the oldest SSTables at its age limit or its size limit.
 
 use super::*;
+use crate::engine_support::simulate;
 
 #[test]
 fn fifo_drops_tables_by_age_and_by_size() {
-    let sim = Sim::new(14);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(14, async |env| {
         let policy = CompactionPolicy::fifo(Some(Duration::from_secs(100)), Some(60 << 10));
         let engine = open_engine(&env, Options { compaction: policy, ..Options::tiny() }).await;
         for n in 0..40 {
@@ -27,9 +26,7 @@ fn fifo_drops_tables_by_age_and_by_size() {
 
 #[test]
 fn fifo_drop_invalidates_cached_rows() {
-    let sim = Sim::new(17);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(17, async |env| {
         let policy = CompactionPolicy::fifo(Some(Duration::from_secs(100)), None);
         let cache_bytes = 1 << 20;
         let options = Options { compaction: policy, cache_bytes, ..Options::tiny() };

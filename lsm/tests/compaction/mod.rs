@@ -8,7 +8,8 @@ use coronet_lsm::env::{Env, TaskClass};
 use coronet_lsm::{CompactionPolicy, Options, ScanRange, WriteBatch};
 use coronet_sim::{Rng, Sim, SimEnv};
 use engine_support::{
-    TestEngine, collect_entries, make_key, make_value, open_engine, put_entry, write_batch,
+    TestEngine, collect_entries, make_key, make_value, open_engine, put_entry, simulate,
+    write_batch,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -184,9 +185,7 @@ fn stepwise_compaction_reads_its_inputs_about_once() {
         memtable_bytes: 1 << 20,
         ..Options::tiny()
     };
-    let sim = Sim::new(12);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(12, async |env| {
         let engine = open_engine(&env, options).await;
         for round in 0..4 {
             write_keys(&env, &engine, (0..16_000).filter(|n| n % 4 == round)).await;

@@ -10,6 +10,7 @@ pub mod workload;
 use std::path::Path;
 use std::time::Duration;
 
+pub use crate::engine_support::read_clock;
 use coronet_lsm::env::Env;
 use coronet_lsm::{
     Codec, Engine, Keyspace, KeyspaceId, KeyspaceOptions, Millis, Options, Scan, ScanRange,
@@ -72,10 +73,6 @@ pub async fn create_keyspaces(engine: &Engine<SimEnv>) {
             engine.create_keyspace(id, options).await.unwrap();
         }
     }
-}
-
-pub fn read_clock(env: &SimEnv) -> Millis {
-    Millis(env.wall_micros() / 1000)
 }
 
 /// [`scan_keyspaces`] with the time of its snapshot.

@@ -1,12 +1,11 @@
 //! What flushes and compactions retain, drop and free.
 
 use super::*;
+use crate::engine_support::simulate;
 
 #[test]
 fn flush_writes_tables_and_frees_the_wal() {
-    let sim = Sim::new(5);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(5, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         for n in 0..500 {
             put_entry(&env, &engine, &make_key(n % 100), &make_value(n, 700)).await;
@@ -70,9 +69,7 @@ fn compaction_reduces_runs_and_retains_the_newest_versions() {
 
 #[test]
 fn tombstones_are_dropped_at_the_last_level() {
-    let sim = Sim::new(7);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(7, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         for n in 0..400 {
             put_entry(&env, &engine, &make_key(n), &make_value(n, 500)).await;

@@ -8,16 +8,14 @@ use coronet_lsm::env::Env;
 use coronet_lsm::{CachedRead, Error, Options, ScanRange, SyncMode, WriteBatch};
 use coronet_sim::{Latency, Sim};
 use engine_support::{
-    collect_entries, delete_key, list_files, make_key, make_value, open_engine, put_entry,
+    collect_entries, delete_key, list_files, make_key, make_value, open_engine, put_entry, simulate,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[test]
 fn committed_write_is_visible_to_every_kind_of_read() {
-    let sim = Sim::new(1);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(1, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         put_entry(&env, &engine, b"a", b"1").await;
         put_entry(&env, &engine, b"b", b"2").await;
@@ -37,9 +35,7 @@ fn committed_write_is_visible_to_every_kind_of_read() {
 
 #[test]
 fn cached_reads_stay_cached_across_flush_and_compaction() {
-    let sim = Sim::new(6);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(6, async |env| {
         let engine = open_engine(&env, Options { cache_bytes: 4 << 20, ..Options::tiny() }).await;
         for n in 0..3000u64 {
             put_entry(&env, &engine, &make_key(n % 500), &make_value(n, 300)).await;
@@ -61,9 +57,7 @@ fn cached_reads_stay_cached_across_flush_and_compaction() {
 /// The row cache holds newest versions, so a write must invalidate the row before it is committed.
 #[test]
 fn cached_row_is_invalidated_by_a_write() {
-    let sim = Sim::new(5);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(5, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let read = |key: &[u8]| match engine.get_cached(key, |value| value.map(<[u8]>::to_vec)) {
             Ok(CachedRead::Done(value)) => value,
@@ -110,9 +104,7 @@ fn cached_row_is_invalidated_by_a_write() {
 
 #[test]
 fn prefetch_changes_neither_results_nor_statistics() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(4, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let keys: Vec<Vec<u8>> = (0..400).map(make_key).collect();
         let refs: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
@@ -147,9 +139,7 @@ fn prefetch_changes_neither_results_nor_statistics() {
 
 #[test]
 fn uncommitted_write_is_visible_only_to_get_latest() {
-    let sim = Sim::new(2);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(2, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         put_entry(&env, &engine, b"k", b"old").await;
         let mut batch = WriteBatch::new();
@@ -167,9 +157,7 @@ fn uncommitted_write_is_visible_only_to_get_latest() {
 
 #[test]
 fn concurrent_writes_share_one_batch_and_one_sync() {
-    let sim = Sim::new(3);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(3, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         put_entry(&env, &engine, b"warm", b"up").await;
         let before = engine.stats();
@@ -192,9 +180,7 @@ fn concurrent_writes_share_one_batch_and_one_sync() {
 
 #[test]
 fn durable_write_is_one_operation_unless_earlier_bytes_are_unsynced() {
-    let sim = Sim::new(3);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(3, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         let mut batch = WriteBatch::new();
         batch.put(b"k", b"v");
@@ -236,9 +222,7 @@ fn buffered_write_is_synced_within_the_sync_interval() {
 
 #[test]
 fn scan_retains_its_snapshot_during_writes_and_compactions() {
-    let sim = Sim::new(9);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(9, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         for n in 0..300 {
             put_entry(&env, &engine, &make_key(n), &make_value(n, 300)).await;
@@ -261,9 +245,7 @@ fn scan_retains_its_snapshot_during_writes_and_compactions() {
 
 #[test]
 fn oversized_batch_is_rejected_as_a_whole() {
-    let sim = Sim::new(10);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(10, async |env| {
         let options = Options::tiny();
         let engine = open_engine(&env, options.clone()).await;
         let mut batch = WriteBatch::new();
@@ -305,9 +287,7 @@ fn batch_larger_than_a_wal_segment_is_committed_and_replayed() {
 
 #[test]
 fn write_is_accepted_while_a_large_batch_takes_a_spare_segment() {
-    let sim = Sim::new(14);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(14, async |env| {
         let engine = open_engine(&env, Options::tiny()).await;
         env.sleep(Duration::from_secs(1)).await;
         let mut batch = WriteBatch::new();
@@ -324,9 +304,7 @@ fn write_is_accepted_while_a_large_batch_takes_a_spare_segment() {
 /// As on a saturated core, each write takes the same time, whatever its size.
 #[test]
 fn new_segments_keep_pace_with_full_commit_groups() {
-    let sim = Sim::new(14);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(14, async |env| {
         let options = Options { wal_segment_bytes: 16 << 20, ..Options::default() };
         let engine = open_engine(&env, options).await;
         env.sleep(Duration::from_secs(1)).await;
@@ -348,10 +326,8 @@ fn new_segments_keep_pace_with_full_commit_groups() {
 
 #[test]
 fn writes_under_backpressure_are_delayed_and_never_lost() {
-    let sim = Sim::new(14);
-    let env = sim.node_env("a");
     let options = Options { l0_slowdown: 5, l0_stop: 8, ..Options::tiny() };
-    sim.block_on(async {
+    simulate(14, async |env| {
         let engine = open_engine(&env, options).await;
         let mut commits = Vec::new();
         for n in 0..6_000u64 {

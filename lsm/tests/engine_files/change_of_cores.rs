@@ -1,6 +1,7 @@
 //! A change of the number of data cores links the existing SSTables into new engines.
 
 use super::*;
+use crate::engine_support::simulate;
 
 /// Keys of core `n` of `count`: the first byte, from 0 to 239, selects the core.
 fn compute_core_range(n: u8, count: u8) -> ScanRange {
@@ -146,8 +147,6 @@ fn write_after_a_change_of_cores_is_newer_than_inherited_runs() {
 
 #[test]
 fn change_of_cores_reads_little_of_a_divided_table() {
-    let sim = Sim::new(7);
-    let env = sim.node_env("a");
     let options = Options {
         compaction: CompactionPolicy::fifo(Some(Duration::from_secs(1 << 20)), None),
         memtable_bytes: 8 << 20,
@@ -155,7 +154,7 @@ fn change_of_cores_reads_little_of_a_divided_table() {
         ..Options::tiny()
     };
     let source = make_core_path(1, 0);
-    sim.block_on(async {
+    simulate(7, async |env| {
         let engine = Engine::open(env.clone(), &source, options.clone()).await.unwrap();
         for n in 0..240u8 {
             put_entry(&env, &engine, &[n], &make_value(n.into(), 16 << 10)).await;

@@ -7,7 +7,7 @@ use crate::engine_support;
 use coronet_lsm::env::{Env, OpenMode};
 use coronet_lsm::{CompactionPolicy, Engine, Error, Options, ScanRange, WriteBatch};
 use coronet_sim::{Latency, Sim, SimEnv, for_each_seed};
-use engine_support::{DIR, link_into, make_value, put_entry, write_batch};
+use engine_support::{DIR, link_into, make_value, put_entry, simulate, write_batch};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -238,15 +238,13 @@ fn large_manifest_is_not_rewritten_at_every_edit() {
 
 #[test]
 fn tables_beyond_the_limit_of_open_files_are_opened_on_demand() {
-    let sim = Sim::new(9);
-    let env = sim.node_env("a");
     let options = Options {
         compaction: CompactionPolicy::fifo(Some(Duration::from_secs(1 << 20)), None),
         max_open_tables: 5,
         cache_bytes: 0,
         ..Options::tiny()
     };
-    sim.block_on(async {
+    simulate(9, async |env| {
         let engine = Engine::open(env.clone(), Path::new(DIR), options.clone()).await.unwrap();
         for n in 0..60u8 {
             put_entry(&env, &engine, &[n], &[n; 500]).await;

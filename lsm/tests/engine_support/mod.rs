@@ -5,7 +5,7 @@ use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_table;
 use coronet_lsm::reshard::link_with_groups;
 use coronet_lsm::{Engine, Error, Millis, Options, ScanOptions, ScanRange, SyncMode, WriteBatch};
-use coronet_sim::{Rng, SimEnv};
+use coronet_sim::{Rng, Sim, SimEnv};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +16,13 @@ pub use policy_support::draw_policy;
 pub const DIR: &str = "/data/core-000";
 
 pub type TestEngine = Engine<SimEnv>;
+
+/// Runs a test on one simulated node.
+pub fn simulate(seed: u64, test: impl AsyncFnOnce(SimEnv)) {
+    let sim = Sim::new(seed);
+    let env = sim.node_env("a");
+    sim.block_on(test(env.clone()));
+}
 
 pub async fn open_engine(env: &SimEnv, options: Options) -> TestEngine {
     Engine::open(env.clone(), Path::new(DIR), options).await.unwrap()

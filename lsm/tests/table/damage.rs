@@ -1,6 +1,7 @@
 //! Damaged, misplaced and foreign files are detected.
 
 use super::*;
+use crate::engine_support::simulate;
 
 /// Selects every nonzero byte, the byte after it, and 1 in 61 of the other zeros.
 fn is_worth_flipping(bytes: &[u8], at: usize) -> bool {
@@ -9,10 +10,8 @@ fn is_worth_flipping(bytes: &[u8], at: usize) -> bool {
 
 #[test]
 fn flipped_byte_is_detected_and_never_yields_a_wrong_value() {
-    let sim = Sim::new(2);
-    let env = sim.node_env("a");
     let model = build_small_model();
-    sim.block_on(async {
+    simulate(2, async |env| {
         let info = write_table(&env, "/t", UID, &model).await;
         let path = Path::new("/t");
         let good = env.disk().read_raw(path).unwrap();
@@ -38,10 +37,8 @@ fn flipped_byte_is_detected_and_never_yields_a_wrong_value() {
 
 #[test]
 fn misplaced_page_is_detected() {
-    let sim = Sim::new(3);
-    let env = sim.node_env("a");
     let model = build_small_model();
-    sim.block_on(async {
+    simulate(3, async |env| {
         write_table(&env, "/t", UID, &model).await;
         write_table(&env, "/other", TableUid(1), &model).await;
         let path = Path::new("/t");
@@ -72,9 +69,7 @@ fn misplaced_page_is_detected() {
 
 #[test]
 fn truncated_foreign_and_unknown_files_are_rejected() {
-    let sim = Sim::new(4);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(4, async |env| {
         write_table(&env, "/t", UID, &build_small_model()).await;
         let path = Path::new("/t");
         let good = env.disk().read_raw(path).unwrap();

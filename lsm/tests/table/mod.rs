@@ -6,6 +6,7 @@ mod allocation;
 mod damage;
 mod reads;
 
+use crate::engine_support::simulate;
 use coronet_lsm::env::{Env, File, OpenMode, PAGE_BYTES};
 use coronet_lsm::inspect::check_table;
 use coronet_lsm::read::{CursorOptions, TableCursor};
@@ -24,9 +25,9 @@ use std::rc::Rc;
 const UID: TableUid = TableUid(0xfeed);
 
 /// Key and sequence number to value; `None` is a delete.
-type Model = BTreeMap<(Vec<u8>, Reverse<u64>), Option<Vec<u8>>>;
+pub type Model = BTreeMap<(Vec<u8>, Reverse<u64>), Option<Vec<u8>>>;
 
-fn make_entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a> {
+pub fn make_entry<'a>(key: &'a [u8], seq: u64, value: &'a Option<Vec<u8>>) -> EntryRef<'a> {
     let kind = if value.is_some() { EntryKind::Put } else { EntryKind::Delete };
     EntryRef { key, seq: Seq(seq), kind, value: value.as_deref().unwrap_or_default() }
 }
@@ -137,9 +138,7 @@ proptest! {
         cache_bytes in prop_oneof![Just(0usize), Just(64 << 10), Just(8 << 20)],
     ) {
         // The seeds differ in the disk's read unit: a sector or a page.
-        let sim = Sim::new(seed);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(seed, async |env| {
             let info = write_prefixed_table(&env, "/t", UID, &model, prefix_bytes).await;
             let table = open_table(&env, "/t").await.unwrap();
             assert_eq!(&info, table.info());
@@ -240,9 +239,7 @@ fn value_of_16_mib_can_be_written_and_read() {
 
 #[test]
 fn write_to_a_full_disk_fails_with_disk_full() {
-    let sim = Sim::new(8);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(8, async |env| {
         let mut faults = env.disk().faults();
         faults.capacity = Some(2 * PAGE_BYTES as u64);
         env.disk().set_faults(faults);
@@ -261,9 +258,7 @@ fn write_to_a_full_disk_fails_with_disk_full() {
 /// Pins the format: a new checksum means that existing SSTables cannot be read.
 #[test]
 fn same_entries_produce_the_pinned_bytes() {
-    let sim = Sim::new(9);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(9, async |env| {
         write_table(&env, "/t", UID, &build_small_model()).await;
         let bytes = env.disk().read_raw(Path::new("/t")).unwrap();
         assert_eq!(bytes.len() / PAGE_BYTES, 6);
@@ -291,9 +286,7 @@ async fn write_rows(env: &SimEnv, path: &str, codec: Codec) -> (Model, TableInfo
 
 #[test]
 fn compressed_table_is_smaller_and_reads_the_same() {
-    let sim = Sim::new(9);
-    let env = sim.node_env("a");
-    sim.block_on(async {
+    simulate(9, async |env| {
         let (_, plain) = write_rows(&env, "/none", Codec::None).await;
         assert!(plain.raw_bytes <= plain.data_bytes);
         for (codec, path, max_ratio) in [(Codec::Lz4, "/lz4", 0.55), (Codec::Zstd, "/zstd", 0.4)] {

@@ -1,13 +1,12 @@
 //! The cost of SSTable reads: disk read units, single-flight loads and the block cache.
 
 use super::*;
+use crate::engine_support::simulate;
 
 #[test]
 fn concurrent_readers_of_a_block_share_one_read() {
-    let sim = Sim::new(6);
-    let env = sim.node_env("a");
     let model = build_small_model();
-    sim.block_on(async {
+    simulate(6, async |env| {
         write_table(&env, "/t", UID, &model).await;
         let table = open_table(&env, "/t").await.unwrap();
         let cache = Rc::new(BlockCache::new(1 << 20));
@@ -38,9 +37,7 @@ fn concurrent_readers_of_a_block_share_one_read() {
 fn get_reads_only_the_disk_units_of_its_block() {
     let mut units = Vec::new();
     for seed in 0..2 {
-        let sim = Sim::new(seed);
-        let env = sim.node_env("a");
-        sim.block_on(async {
+        simulate(seed, async |env| {
             let info = write_table(&env, "/t", UID, &build_small_model()).await;
             let report = check_table(&env.disk().read_raw(Path::new("/t")).unwrap(), |_, _| {});
             let mut end = 0;
@@ -71,12 +68,10 @@ fn get_reads_only_the_disk_units_of_its_block() {
 
 #[test]
 fn scans_and_compactions_bypass_the_cache() {
-    let sim = Sim::new(7);
-    let env = sim.node_env("a");
     let model: Model = (0..2000u32)
         .map(|i| ((i.to_be_bytes().to_vec(), Reverse(1)), Some(vec![1; 500])))
         .collect();
-    sim.block_on(async {
+    simulate(7, async |env| {
         let info = write_table(&env, "/t", UID, &model).await;
         let table = open_table(&env, "/t").await.unwrap();
         let cache = Rc::new(BlockCache::new(4 << 20));
