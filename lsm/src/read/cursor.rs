@@ -155,7 +155,7 @@ impl<E: Env> RunCursor<E> {
 
     /// Opens tables until one has an entry or none is left; false if that needs I/O.
     fn open_next_table(&mut self, key: &[u8]) -> Result<bool> {
-        while let Some(next) = self.tables_left.next() {
+        for next in self.tables_left.by_ref() {
             let Some(table) = self.tables.get(next) else { break };
             let mut cursor = TableCursor::new(table.clone(), self.options.clone());
             let is_loaded = cursor.try_seek(key)?;
