@@ -241,7 +241,8 @@ mod tests {
     use super::*;
     use crate::causality::hlc::Hlc;
     use crate::causality::merge::merge_all;
-    use crate::causality::update::{Change, apply};
+    use crate::causality::tests::write_object;
+    use crate::causality::update::Change;
     use crate::ids::Actor;
 
     /// One of three replicas writes or deletes a key, or merges the copy of another one.
@@ -317,20 +318,13 @@ mod tests {
                 let decoded = stored.as_deref().map(|bytes| ObjectRef::decode(bytes).unwrap());
                 let context = decoded.map(|object| object.context()).unwrap_or_default();
                 let change = Change {
-                    kind: Default::default(),
                     value: (!step.is_delete).then_some(b"v"),
                     context: (!step.is_blind).then_some(&context),
-                    replace: false,
-                    token: None,
-                    attempt: None,
                     ttl: step.ttl.map(std::time::Duration::from_millis),
-                    expiry: None,
-                    if_unchanged: false,
+                    ..Change::default()
                 };
                 let last = Dot { actor: Actor(step.replica as u64 + 1), counter: at };
-                let mut object = Vec::new();
-                apply(stored.as_deref(), &change, last, Hlc(at), &mut object).unwrap();
-                Some(object)
+                Some(write_object(stored.as_deref(), &change, last, Hlc(at)))
             }
         };
         if let Some(object) = object {
@@ -363,21 +357,8 @@ mod tests {
     fn tombstones_and_expiring_values_add_nothing() {
         let object = |value: Option<&[u8]>, ttl: Option<u64>| {
             let ttl = ttl.map(std::time::Duration::from_millis);
-            let change = Change {
-                kind: Default::default(),
-                value,
-                context: None,
-                replace: false,
-                token: None,
-                attempt: None,
-                ttl,
-                expiry: None,
-                if_unchanged: false,
-            };
-            let mut object = Vec::new();
-            let last = Dot { actor: Actor(1), counter: 0 };
-            apply(None, &change, last, Hlc(0), &mut object).unwrap();
-            object
+            let change = Change { value, ttl, ..Change::default() };
+            write_object(None, &change, Dot { actor: Actor(1), counter: 0 }, Hlc(0))
         };
         let permanent = object(Some(b"v"), None);
         let expiring = object(Some(b"v"), Some(100));

@@ -111,7 +111,8 @@ mod tests {
 
     use super::*;
     use crate::causality::hlc::Hlc;
-    use crate::causality::update::{Change, apply};
+    use crate::causality::tests::{decode_object, write_object};
+    use crate::causality::update::Change;
     use crate::{Actor, Conflicts, merge_all, select_visible};
 
     const PUT: Change<'_> = Change {
@@ -130,15 +131,9 @@ mod tests {
     fn apply_all(changes: &[Change<'_>]) -> Vec<u8> {
         let mut stored: Option<Vec<u8>> = None;
         for (n, change) in (1..).zip(changes) {
-            let mut next = Vec::new();
-            apply(stored.as_deref(), change, Dot::new(Actor(n), 0), Hlc(n), &mut next).unwrap();
-            stored = Some(next);
+            stored = Some(write_object(stored.as_deref(), change, Dot::new(Actor(n), 0), Hlc(n)));
         }
         stored.unwrap()
-    }
-
-    fn decode_object(bytes: &[u8]) -> ObjectRef<'_> {
-        ObjectRef::decode(bytes).unwrap()
     }
 
     #[test]
@@ -173,9 +168,8 @@ mod tests {
     fn forgotten_sibling_survives_on_another_replica() {
         let first = apply_all(&[PUT]);
         for actor in [1, 2].map(Actor) {
-            let mut both = Vec::new();
             let change = Change { replace: false, ..PUT };
-            apply(Some(&first), &change, Dot::new(actor, 5), Hlc(2), &mut both).unwrap();
+            let both = write_object(Some(&first), &change, Dot::new(actor, 5), Hlc(2));
             let old = [decode_object(&first).siblings().next().unwrap().dot];
             let left = forget_siblings(&decode_object(&both), &old).unwrap().unwrap();
             assert!(decode_object(&left).siblings().map(|sibling| sibling.hlc).eq([Hlc(2)]));

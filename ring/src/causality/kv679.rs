@@ -70,6 +70,14 @@ fn merge_values(replicas: &[&Replica]) -> Vec<Vec<u8>> {
     object.values().map(|sibling| sibling.value.to_vec()).collect()
 }
 
+/// Writes `new` under a new actor, which then receives the peer's copy. Returns the merged values.
+fn write_as_new_actor(peer: &Replica) -> Vec<Vec<u8>> {
+    let mut new_actor = Replica::new(11);
+    new_actor.put_value(b"new");
+    new_actor.receive_copy(peer).unwrap();
+    merge_values(&[&new_actor, peer])
+}
+
 /// The disk lost everything, the counter included, and the replica writes under its old actor.
 #[test]
 fn lost_disk_is_detected_as_never_issued() {
@@ -86,10 +94,7 @@ fn lost_disk_is_detected_as_never_issued() {
     let lost = Amnesia::NeverIssued { dot: Dot::new(Actor(1), 2), issued: 1 };
     assert_eq!(same_actor.receive_copy(&b), Err(lost));
 
-    let mut new_actor = Replica::new(11);
-    new_actor.put_value(b"new");
-    new_actor.receive_copy(&b).unwrap();
-    assert_eq!(merge_values(&[&new_actor, &b]).len(), 3);
+    assert_eq!(write_as_new_actor(&b).len(), 3);
 }
 
 /// Only this key was lost, to a corrupt block or a lost WAL tail. The counter continued to rise, so
@@ -108,10 +113,7 @@ fn lost_key_is_detected_as_forgotten() {
     let unguarded = merge_values(&[&a, &b]);
     assert_eq!(unguarded, [b"new".to_vec()], "without detection the old write is lost");
 
-    let mut new_actor = Replica::new(11);
-    new_actor.put_value(b"new");
-    new_actor.receive_copy(&b).unwrap();
-    assert_eq!(merge_values(&[&new_actor, &b]).len(), 2);
+    assert_eq!(write_as_new_actor(&b).len(), 2);
 }
 
 /// A tombstone was collected while one replica still had it; then the key was written again.
@@ -130,10 +132,7 @@ fn early_tombstone_collection_is_detected() {
     assert!(unguarded.is_empty(), "without detection the new write is lost");
     assert!(matches!(a.receive_copy(&stale), Err(Amnesia::NeverIssued { .. })));
 
-    let mut new_actor = Replica::new(11);
-    new_actor.put_value(b"new");
-    new_actor.receive_copy(&stale).unwrap();
-    assert_eq!(merge_values(&[&new_actor, &stale]), [b"new".to_vec()]);
+    assert_eq!(write_as_new_actor(&stale), [b"new".to_vec()]);
 }
 
 /// A backup restored an old copy and an old counter.
@@ -157,10 +156,7 @@ fn restored_backup_is_detected_before_its_first_write() {
     let unguarded = merge_values(&[&a, &b]);
     assert_eq!(unguarded.len(), 2, "without detection one dot has two values");
 
-    let mut new_actor = Replica::new(11);
-    new_actor.put_value(b"new");
-    new_actor.receive_copy(&b).unwrap();
-    assert_eq!(merge_values(&[&new_actor, &b]).len(), 3);
+    assert_eq!(write_as_new_actor(&b).len(), 3);
 }
 
 /// Two replicas have the same actor. The first to receive a write of the other must stop.

@@ -210,6 +210,7 @@ mod tests {
     use crate::causality::expiry::Expiry;
     use crate::causality::hlc::Hlc;
     use crate::causality::object::{Object, Sibling};
+    use crate::causality::tests::{build_sibling, encode_object};
     use crate::causality::update::{Change, apply};
     use crate::ids::Actor;
 
@@ -259,23 +260,8 @@ mod tests {
     fn build_object(mut context: CausalContext, actor: u64, value: &[u8]) -> Object {
         let dot = Dot::new(Actor(actor), 1);
         context.observe_through(dot);
-        let sibling = Sibling {
-            dot,
-            hlc: Hlc(1),
-            tombstone: false,
-            repeated: false,
-            typed: false,
-            token: None,
-            expiry: Expiry::NEVER,
-            value: value.to_vec(),
-        };
+        let sibling = Sibling { dot, hlc: Hlc(1), ..build_sibling(value) };
         Object { context, siblings: vec![sibling], ..Object::default() }
-    }
-
-    fn encode_object(object: &Object) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        object.encode(&mut bytes).unwrap();
-        bytes
     }
 
     #[test]

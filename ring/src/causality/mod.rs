@@ -58,3 +58,5 @@ mod histories;
 mod kv679;
 #[cfg(test)]
 mod retries;
+#[cfg(test)]
+pub(crate) mod tests;

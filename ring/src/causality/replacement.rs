@@ -86,6 +86,7 @@ mod tests {
 
     use super::*;
     use crate::causality::merge::merge;
+    use crate::causality::tests::{build_put, create_object};
     use crate::causality::update::{Attempt, apply};
     use crate::{Actor, Dot, Hlc};
 
@@ -152,8 +153,7 @@ mod tests {
     #[test]
     fn number_has_no_head() {
         for (value, has_head) in [(&b"42"[..], false), (b"42 apples", true)] {
-            let (change, mut object) = (Change { value: Some(value), ..Change::default() }, vec![]);
-            apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
+            let object = create_object(&build_put(value));
             assert_eq!(cut_head(&object).is_some(), has_head);
         }
     }

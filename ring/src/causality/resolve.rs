@@ -107,6 +107,7 @@ mod tests {
     use crate::causality::expiry::Expiry;
     use crate::causality::hlc::Hlc;
     use crate::causality::object::{Object, Sibling};
+    use crate::causality::tests::encode_object;
     use crate::ids::Actor;
 
     /// Actor, timestamp, token, value; a tombstone without a value.
@@ -136,8 +137,7 @@ mod tests {
             })
             .collect();
         let context = CausalContext::new(siblings.iter().map(|sibling| sibling.dot).collect());
-        let mut bytes = Vec::new();
-        Object { context, siblings, ..Object::default() }.encode(&mut bytes).unwrap();
+        let bytes = encode_object(&Object { context, siblings, ..Object::default() });
         let object = ObjectRef::decode(&bytes).unwrap();
         select_visible(&object, conflicts, now).map(|sibling| sibling.dot.actor.0).collect()
     }

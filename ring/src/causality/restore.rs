@@ -154,14 +154,11 @@ fn rename_object(part: &ObjectRef<'_>, salt: u64) -> Result<Object, ObjectError>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::causality::update;
+    use crate::causality::tests::write_object;
     use crate::merge_all;
 
     fn write_value(stored: Option<&[u8]>, value: Option<&[u8]>) -> Vec<u8> {
-        let change = Change { value, ..Change::default() };
-        let mut object = Vec::new();
-        update::apply(stored, &change, Dot::new(Actor(1), 0), Hlc(5), &mut object).unwrap();
-        object
+        write_object(stored, &Change { value, ..Change::default() }, Dot::new(Actor(1), 0), Hlc(5))
     }
 
     /// The parts of an object with the siblings `a` and `b`, and its tombstone.

@@ -14,6 +14,7 @@ use super::object::{ObjectRef, Token};
 use super::repetition::Repetition;
 use super::resolve::{Conflicts, select_visible};
 use super::superseded::{MAX_TOKENS, TOKEN_AGE_MICROS};
+use super::tests::encode_object;
 use super::token_clock::TokenClock;
 use super::update::{AppliedChange, Attempt, Change, ChangeError, apply};
 use crate::ids::Actor;
@@ -200,9 +201,7 @@ fn token_that_only_a_merge_has_recorded_has_fixed_bytes() {
     let bytes = replica.stored.clone().unwrap();
     // The flags of the token, then extensions 5 and 7.
     assert!(bytes.ends_with(&[0, 5, 1, 0, 0, 0, 1, 7, 4, 0, 0, 0, 0, 0, 0, 0]), "{bytes:?}");
-    let mut encoded = Vec::new();
-    replica.object().to_owned().encode(&mut encoded).unwrap();
-    assert_eq!(encoded, bytes);
+    assert_eq!(encode_object(&replica.object().to_owned()), bytes);
 }
 
 #[test]

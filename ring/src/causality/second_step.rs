@@ -300,13 +300,11 @@ impl<'a> SecondStep<'a> {
 mod tests {
     use super::*;
     use crate::Actor;
-    use crate::causality::update::apply;
+    use crate::causality::tests::{decode_object, write_object};
 
     fn overwrite(stored: Option<&[u8]>, actor: u64, time: u64) -> Vec<u8> {
         let change = Change { value: Some(b"value"), replace: true, ..Change::default() };
-        let mut object = Vec::new();
-        apply(stored, &change, Dot::new(Actor(actor), 10 - time), Hlc(time), &mut object).unwrap();
-        object
+        write_object(stored, &change, Dot::new(Actor(actor), 10 - time), Hlc(time))
     }
 
     #[test]
@@ -314,10 +312,7 @@ mod tests {
         let written = overwrite(None, 1, 5);
         let is_overtaken_by = |copy: &[u8]| {
             let merged = merge_all([copy, &written]).unwrap().unwrap();
-            is_overtaken(
-                &ObjectRef::decode(&written).unwrap(),
-                &ObjectRef::decode(&merged).unwrap(),
-            )
+            is_overtaken(&decode_object(&written), &decode_object(&merged))
         };
         assert!(is_overtaken_by(&overwrite(Some(&written), 1, 6)));
         assert!(!is_overtaken_by(&overwrite(Some(&written), 2, 6)));

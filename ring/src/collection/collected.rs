@@ -122,13 +122,11 @@ mod tests {
 
     use super::*;
     use crate::ObjectRef;
-    use crate::causality::update::{Change, apply};
+    use crate::causality::tests::{build_put, write_object};
 
     fn covers(bound: &CollectedDots, actor: u64, counter: u64, written: u64) -> bool {
         let dot = Dot::new(Actor(actor), counter);
-        let mut bytes = Vec::new();
-        let change = Change { value: Some(b"v"), ..Change::default() };
-        apply(None, &change, dot, Hlc(1), &mut bytes).unwrap();
+        let bytes = write_object(None, &build_put(b"v"), dot, Hlc(1));
         let value = ObjectRef::decode(&bytes).unwrap().siblings().next().unwrap();
         bound.covers(&SiblingRef { dot, hlc: Hlc(written), ..value })
     }

@@ -83,27 +83,26 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::Conflicts;
     use crate::causality::repetition::{Repetition, knows_token};
-    use crate::causality::token_clock::TokenClock;
     use crate::consensus::Condition;
     use crate::consensus::sequence::decide_in_turn;
+    use crate::consensus::tests::{build_stamp, to_operation};
     use crate::data_types::{Mutation, read_siblings};
     use crate::rpc::operation::{Operation, PlainRules, Results};
-    use crate::{Actor, Conflicts, Dot, Hlc};
 
     const NOW: u64 = 1 << 50;
 
     fn build_operation(mutation: &Mutation, token: u8) -> Operation {
         let bytes = mutation.encode();
-        let write = Write {
+        to_operation(Write {
             body: ConditionalWrite::new(Condition::Always, Action::Mutate(&bytes)).encode(),
             token: [token; 16],
             first_attempt: NOW,
             max_value_bytes: 1 << 24,
             surroundings: Surroundings { has_peers: true, ..Surroundings::default() },
             ..Write::default()
-        };
-        Operation { write: Some(write), ..Operation::default() }
+        })
     }
 
     fn run_round(
@@ -112,13 +111,7 @@ mod tests {
         counter: usize,
         refusals: &mut Vec<Refusal>,
     ) -> Results {
-        let stamp = Stamp {
-            last_dot: Dot::new(Actor(1), counter as u64),
-            clock: TokenClock::new(NOW, Default::default(), false),
-            stable_point: Hlc(0),
-            must_reserve: false,
-            runner: None,
-        };
+        let stamp = build_stamp(counter as u64, NOW);
         let round = operations.iter().map(|operation| (operation, false));
         let all = decide_in_turn(round, object.as_deref(), stamp, refusals).unwrap();
         *object = all.object.or(object.take());

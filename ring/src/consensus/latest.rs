@@ -138,12 +138,12 @@ mod tests {
     use super::*;
     use crate::causality::repetition::Repetition;
     use crate::causality::replacement::cut_head;
-    use crate::causality::token_clock::TokenClock;
     use crate::consensus::Condition;
     use crate::consensus::sequence::decide_in_turn;
+    use crate::consensus::tests::{build_stamp, to_operation};
     use crate::data_types::Mutation;
     use crate::rpc::operation::{PlainRules, Terms};
-    use crate::{Actor, Dot, Expiry, Hlc};
+    use crate::{Actor, Dot, Expiry};
 
     const NOW_MILLIS: u64 = 1_000_000_000;
 
@@ -193,16 +193,6 @@ mod tests {
         }
     }
 
-    fn build_stamp(last_counter: u64) -> Stamp<'static> {
-        Stamp {
-            last_dot: Dot::new(Actor(1), last_counter),
-            clock: TokenClock::new(NOW_MILLIS * 1000, Default::default(), false),
-            stable_point: Hlc(0),
-            must_reserve: false,
-            runner: None,
-        }
-    }
-
     /// Returns the results, the last object and the refusals of rounds with `size` operations each.
     fn run_rounds(
         operations: &[Operation],
@@ -210,7 +200,7 @@ mod tests {
     ) -> impl PartialEq + std::fmt::Debug + use<> {
         let (mut results, mut object, mut refusals) = (Vec::new(), None::<Vec<u8>>, Vec::new());
         for round in operations.chunks(size) {
-            let stamp = build_stamp(results.len() as u64);
+            let stamp = build_stamp(results.len() as u64, NOW_MILLIS * 1000);
             let round = round.iter().map(|operation| (operation, false));
             let all = decide_in_turn(round, object.as_deref(), stamp, &mut refusals).unwrap();
             results.extend(all.results);
@@ -226,10 +216,10 @@ mod tests {
             writes in prop::collection::vec(any_write(), 1..4),
         ) {
             let decide = |writes: &[Write], current: Option<&[u8]>, counter| {
-                let to_operation = |it: &Write| Operation { write: Some(it.clone()), ..Operation::default() };
-                let operations = Vec::from_iter(writes.iter().map(to_operation));
+                let operations = Vec::from_iter(writes.iter().cloned().map(to_operation));
                 let round = operations.iter().map(|operation| (operation, false));
-                decide_in_turn(round, current, build_stamp(counter), &mut Vec::new()).unwrap()
+                let stamp = build_stamp(counter, NOW_MILLIS * 1000);
+                decide_in_turn(round, current, stamp, &mut Vec::new()).unwrap()
             };
             let mut writes = writes;
             writes.retain(|it| ConditionalWrite::decode(&it.body).unwrap().ignores_values());

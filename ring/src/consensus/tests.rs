@@ -2,10 +2,13 @@
 
 mod riders;
 
+use super::action::Stamp;
 use super::*;
 use crate::causality::object::hash_head;
 use crate::causality::repetition::Repetition;
 use crate::causality::replacement::Base;
+use crate::causality::tests::{build_put, create_object};
+use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{Change, apply};
 use crate::coordinate::Effect;
 use crate::coordinate::outcome::RequestOutcome;
@@ -15,6 +18,9 @@ use crate::rpc::register::{Content, Register};
 use crate::rpc::step::{Extent, Promise, Step, Wish};
 use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
 use crate::{Actor, Cycle, Dot, Hlc, NodeId};
+
+const BUSY: Effect =
+    Effect::Reply(RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy)));
 
 /// Reads a key in cycle 9.
 fn with_proposer<T>(run: impl FnOnce(&mut Proposer, &mut World<'_>) -> T) -> T {
@@ -32,6 +38,35 @@ fn with_proposer<T>(run: impl FnOnce(&mut Proposer, &mut World<'_>) -> T) -> T {
     // The second round has ballot 2.
     (0..2).for_each(|_| proposer.take_turn(world, &mut Vec::new()));
     run(&mut proposer, world)
+}
+
+fn with_one_replica(run: impl FnOnce(&mut World<'_>)) {
+    with_proposer(|_, three| {
+        let alone =
+            ReplicaSet { replicas: vec![three.replicas.replicas[0]], ..ReplicaSet::default() };
+        run(&mut World { replicas: &alone, ballots: three.ballots, ..*three });
+    });
+}
+
+pub(super) fn to_operation(write: Write) -> Operation {
+    Operation { write: Some(write), ..Operation::default() }
+}
+
+pub(super) fn build_stamp(last_counter: u64, now_micros: u64) -> Stamp<'static> {
+    Stamp {
+        last_dot: Dot::new(Actor(1), last_counter),
+        clock: TokenClock::new(now_micros, Default::default(), false),
+        stable_point: Hlc(0),
+        must_reserve: false,
+        runner: None,
+    }
+}
+
+fn tick_until_effect(proposer: &mut Proposer, world: &mut World<'_>, effects: &mut Vec<Effect>) {
+    while effects.is_empty() {
+        world.now = proposer.next_tick().unwrap();
+        proposer.tick(world, effects);
+    }
 }
 
 /// Returns the step that each response, or lost link, has begun.
@@ -54,9 +89,7 @@ fn list_steps(inputs: &[(u128, Option<Reply>)]) -> Vec<&'static str> {
 fn promise(proposal: Option<u64>) -> Option<Reply> {
     let mut promise = Promise::default();
     if let Some(cycle) = proposal.map(Cycle) {
-        let mut object = Vec::new();
-        let change = Change { value: Some(b"value"), ..Change::default() };
-        apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
+        let object = create_object(&build_put(b"value"));
         let content = Content::Proposed { object, cycle };
         promise.register = Register { ballot: 1, key: b"key".to_vec(), content, refusals: vec![] };
     }
@@ -109,10 +142,7 @@ fn outbid_round_does_not_wait_for_a_silent_replica() {
         let mut effects = Vec::new();
         proposer.on_response(NodeId(0), promise(None), world, &mut effects);
         proposer.on_response(NodeId(1), Some(Reply::Outbid(9)), world, &mut effects);
-        while effects.is_empty() {
-            world.now = proposer.next_tick().unwrap();
-            proposer.tick(world, &mut effects);
-        }
+        tick_until_effect(proposer, world, &mut effects);
         assert_eq!((world.now, effects.len()), (10_000, 3));
     });
 }
@@ -128,8 +158,7 @@ fn prepare_asks_for_no_more_replicas_and_bytes_than_its_write_needs() {
     ] {
         let body = ConditionalWrite::new(condition, action).encode();
         let terms = Terms { min_acks, ..Terms::default() };
-        let write = Some(Write { body, terms, ..Write::default() });
-        let operation = Operation { write, ..Operation::default() };
+        let operation = to_operation(Write { body, terms, ..Write::default() });
         let mut proposer = Proposer::new(b"k".to_vec(), operation, true, 1 << 40);
         let mut effects = Vec::new();
         with_proposer(|_, world| {
@@ -147,23 +176,21 @@ fn prepare_asks_for_no_more_replicas_and_bytes_than_its_write_needs() {
 /// A write after its first tick.
 fn start_write(world: &mut World<'_>, key: u8, effects: &mut Vec<Effect>) -> Proposer {
     let body = ConditionalWrite::new(Condition::Absent, Action::Put(b"new")).encode();
-    let write = Some(Write { body, max_value_bytes: 1000, ..Write::default() });
-    let mut proposer =
-        Proposer::new(vec![key], Operation { write, ..Operation::default() }, false, 1 << 40);
+    let operation = to_operation(Write { body, max_value_bytes: 1000, ..Write::default() });
+    let mut proposer = Proposer::new(vec![key], operation, false, 1 << 40);
     proposer.tick(world, effects);
     proposer
 }
 
 /// A SET in a linearizable keyspace.
 fn build_set() -> Operation {
-    let write = Some(Write {
+    to_operation(Write {
         body: ConditionalWrite::new(Condition::Always, Action::Put(b"new")).encode(),
         max_value_bytes: 1000,
         plain_rules: Some(PlainRules { if_unchanged: false }),
         terms: Terms { is_linearizable: true, ..Terms::default() },
         ..Write::default()
-    });
-    Operation { write, ..Operation::default() }
+    })
 }
 
 /// After its first prepare was sent.
@@ -227,8 +254,7 @@ fn write_that_a_later_round_finds_applied_counts_only_the_replicas_that_have_it(
         for (from, reply) in [(0, promise(None)), (1, promise(None)), (0, Some(Reply::Stored))] {
             proposer.on_response(NodeId(from), reply, world, effects);
         }
-        let Some(Effect::Send { request, .. }) = effects.last() else { panic!("{effects:?}") };
-        let Step::Store { object, .. } = to_step(request) else { panic!("{request:?}") };
+        let Step::Store { object, .. } = last_step(effects) else { panic!("{effects:?}") };
         let copy = object.map(<[u8]>::to_vec);
         (1..3).for_each(|from| proposer.on_response(NodeId(from), None, world, effects));
         world.now = proposer.next_tick().unwrap();
@@ -260,6 +286,11 @@ pub(super) fn to_step(call: &Call) -> Step<'_> {
     step.decode()
 }
 
+fn last_step(effects: &[Effect]) -> Step<'_> {
+    let Some(Effect::Send { request, .. }) = effects.last() else { panic!("{effects:?}") };
+    to_step(request)
+}
+
 /// Returns the wish of the second prepare of a SET and the base of its commit, if both replicas have `old`.
 fn confirm_own_copy(old: &[u8], write: impl FnOnce(&mut Write)) -> (Wish, Option<Base>) {
     with_proposer(|_, world| {
@@ -288,8 +319,8 @@ fn confirm_own_copy(old: &[u8], write: impl FnOnce(&mut Write)) -> (Wish, Option
 
 #[test]
 fn replicas_need_not_read_the_old_copy_unless_the_client_has_seen_more() {
-    let (change, mut old) = (Change { value: Some(b"old"), ..Change::default() }, Vec::new());
-    apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut old).unwrap();
+    let change = build_put(b"old");
+    let old = create_object(&change);
     let head = hash_head(Some(&old));
     let (wish, base) = confirm_own_copy(&old, |_| {});
     assert_eq!(
@@ -326,8 +357,7 @@ fn outbid_shortcut_is_forwarded_only_if_its_proposal_is_buried() {
             let (mut proposer, leader) = shortcut.unwrap();
             proposer.take_turn(world, effects);
             (0..2).for_each(|it| proposer.on_response(NodeId(it), promise(None), world, effects));
-            let Some(Effect::Send { request, .. }) = effects.last() else { panic!("no accept") };
-            let Step::Store { register, .. } = to_step(request) else { panic!() };
+            let Step::Store { register, .. } = last_step(effects) else { panic!("{effects:?}") };
             let register = register.to_register();
             proposer.on_response(NodeId(0), Some(Reply::Stored), world, effects);
             for from in [1, 1, 2] {
@@ -368,8 +398,7 @@ fn refusal_of_a_plain_mutation_is_in_doubt_after_a_lost_attempt_if_its_token_is_
         with_proposer(|_, world| {
             world.me = NodeId(3);
             let plain_rules = Some(PlainRules { if_unchanged: true });
-            let write = Some(Write { plain_rules, repetition, ..Write::default() });
-            let operation = Operation { write, ..Operation::default() };
+            let operation = to_operation(Write { plain_rules, repetition, ..Write::default() });
             let mut proposer = Proposer::new(vec![1], operation, false, 1 << 40);
             let effects = &mut Vec::new();
             proposer.tick(world, effects);
@@ -408,8 +437,7 @@ fn operation_that_a_leader_refuses_at_once_is_not_sent_again() {
         let mut proposer = start_write(world, 1, effects);
         let (leader, _) = find_forward(&std::mem::take(effects)).unwrap();
         proposer.on_response(leader, Some(Reply::Refused(ReplicaError::Busy)), world, effects);
-        let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
-        assert_eq!(effects[..], [Effect::Reply(busy), Effect::Done]);
+        assert_eq!(effects[..], [BUSY, Effect::Done]);
     });
 }
 
@@ -423,8 +451,7 @@ fn forwarded_operation_is_busy_after_half_of_its_time_or_if_it_comes_too_late() 
                 world.now = next.max(arrival);
                 proposer.tick(world, &mut effects);
             }
-            let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
-            assert_eq!((world.now, &effects[0]), (refusal, &Effect::Reply(busy)));
+            assert_eq!((world.now, &effects[0]), (refusal, &BUSY));
         });
     }
 }
@@ -440,8 +467,7 @@ fn end_of_the_wait_refuses_only_an_operation_that_is_queued() {
         assert_eq!((queued.next_tick(), effects.len()), (Some(5_000_000), 0));
         assert!(queued.end_wait());
         queued.tick(world, effects);
-        let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
-        assert_eq!(effects[..], [Effect::Reply(busy), Effect::Done]);
+        assert_eq!(effects[..], [BUSY, Effect::Done]);
     });
 }
 
@@ -501,8 +527,7 @@ fn outbid_shortcut_is_busy_once_it_has_taken_half_of_its_time() {
             world.now = now;
             proposer.take_turn(world, effects);
             outbid(&mut proposer, world, effects);
-            let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
-            assert_eq!(effects.contains(&Effect::Reply(busy)), is_busy);
+            assert_eq!(effects.contains(&BUSY), is_busy);
             assert_eq!(proposer.is_routing(), !is_busy);
         });
     }
@@ -516,14 +541,10 @@ fn silent_leader_is_passed_later_only_behind_large_rounds_and_for_a_bounded_time
             let (mut proposer, mut effects) = (start_write(world, 1, &mut Vec::new()), Vec::new());
             while effects.is_empty() {
                 world.now = proposer.next_tick().unwrap();
-                let other = Promise { copy: Some(vec![0; bytes]), ..Promise::default() };
+                let other =
+                    Reply::Promise(Promise { copy: Some(vec![0; bytes]), ..Promise::default() });
                 world.me = NodeId(0);
-                start_set(world).on_response(
-                    NodeId(1),
-                    Some(Reply::Promise(other.clone())),
-                    world,
-                    &mut Vec::new(),
-                );
+                start_set(world).on_response(NodeId(1), Some(other), world, &mut Vec::new());
                 world.me = NodeId(9);
                 proposer.tick(world, &mut effects);
             }
@@ -554,8 +575,7 @@ fn silent_leader_is_passed_later_behind_large_forwarded_writes_unless_it_is_susp
         with_proposer(|_, world| {
             world.me = NodeId(9);
             for _ in 0..256 {
-                let write = Some(Write { body: vec![0; bytes], ..Write::default() });
-                let operation = Operation { write, ..Operation::default() };
+                let operation = to_operation(Write { body: vec![0; bytes], ..Write::default() });
                 Proposer::new(vec![1], operation, false, 1 << 40).tick(world, &mut Vec::new());
             }
             let (mut proposer, mut effects) = (start_write(world, 1, &mut Vec::new()), Vec::new());
@@ -567,10 +587,7 @@ fn silent_leader_is_passed_later_behind_large_forwarded_writes_unless_it_is_susp
                 .iter_mut()
                 .for_each(|it| it.alive = is_alive || Some(it.node) != leader);
             let world = &mut World { replicas: &replicas, ballots: world.ballots, ..*world };
-            while effects.is_empty() {
-                world.now = proposer.next_tick().unwrap();
-                proposer.tick(world, &mut effects);
-            }
+            tick_until_effect(&mut proposer, world, &mut effects);
             assert_eq!(world.now / 1000, expected_millis);
         });
     }
@@ -579,17 +596,13 @@ fn silent_leader_is_passed_later_behind_large_forwarded_writes_unless_it_is_susp
 #[test]
 fn only_replica_that_is_busy_gets_a_round_again_only_in_the_first_half_of_the_time() {
     for (now, is_refused) in [(1 << 38, false), (1 << 39, true)] {
-        with_proposer(|_, three| {
-            let alone =
-                ReplicaSet { replicas: vec![three.replicas.replicas[0]], ..ReplicaSet::default() };
-            let world = &mut World { replicas: &alone, ballots: three.ballots, ..*three };
+        with_one_replica(|world| {
             let (mut proposer, mut effects) = (start_write(world, 1, &mut Vec::new()), Vec::new());
             proposer.take_turn(world, &mut Vec::new());
             world.now = now;
             let refusal = Reply::Refused(ReplicaError::Busy);
             proposer.on_response(world.me, Some(refusal), world, &mut effects);
-            let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
-            assert_eq!(effects.first() == Some(&Effect::Reply(busy)), is_refused);
+            assert_eq!(effects.first() == Some(&BUSY), is_refused);
         });
     }
 }

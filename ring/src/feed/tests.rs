@@ -2,7 +2,8 @@
 
 use super::position::{FeedCluster, FeedOrigin, FeedPosition, PositionError};
 use super::repeats::RepeatFilter;
-use crate::causality::update::{Change, apply};
+use crate::causality::tests::write_object;
+use crate::causality::update::Change;
 use crate::coordinate::Effect;
 use crate::coordinate::feed::{FeedCoordinator, FeedRequest};
 use crate::coordinate::outcome::{FeedPage, RequestOutcome};
@@ -13,9 +14,7 @@ use crate::{Actor, Cycle, Dot, Hlc, NodeId, ObjectRef};
 /// An object that covers those with lower times.
 fn build_object(time: u64) -> Vec<u8> {
     let change = Change { value: Some(b"value"), replace: true, ..Change::default() };
-    let mut object = Vec::new();
-    apply(None, &change, Dot::new(Actor(1), time), Hlc(time), &mut object).unwrap();
-    object
+    write_object(None, &change, Dot::new(Actor(1), time), Hlc(time))
 }
 
 /// Reads up to `limit` entries. Each time has a key of its own.

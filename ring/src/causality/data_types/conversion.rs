@@ -190,8 +190,9 @@ mod tests {
     use super::*;
     use crate::Actor;
     use crate::causality::merge::merge_all;
+    use crate::causality::tests::write_object;
     use crate::causality::touch;
-    use crate::causality::update::{self, Change, ChangeError, WriteKind};
+    use crate::causality::update::{Change, ChangeError, WriteKind};
     use crate::data_types::{Issuer, Mutation, Surroundings, TypedValue, apply_parts, read_value};
     use crate::fixed_bytes::pin_bytes;
 
@@ -199,23 +200,28 @@ mod tests {
         Dot::new(Actor(actor), 0)
     }
 
+    fn build_issuer(actor: u64, micros: u64) -> Issuer {
+        let now = Hlc::from_micros(micros);
+        Issuer { last_dot: last_dot(actor), now, max_value_bytes: 1000, can_have_imports: false }
+    }
+
+    fn read_merged(copies: &[&[u8]], now: u64) -> Option<TypedValue> {
+        let merged = merge_all(copies.iter().copied()).unwrap().unwrap();
+        read_value(&ObjectRef::decode(&merged).unwrap(), now).unwrap()
+    }
+
     /// The number 10, and the counter after its first increment.
     fn convert_number(names_sibling: bool) -> [Vec<u8>; 2] {
-        let (mut number, mut counter) = (Vec::new(), Vec::new());
         let change = Change { expiry: Some(Expiry(500)), ..Change::default() };
         let set = Change { value: Some(b"10"), token: Some(&[7; 16]), ..change };
-        update::apply(None, &set, last_dot(1), Hlc::from_micros(1000), &mut number).unwrap();
+        let number = write_object(None, &set, last_dot(1), Hlc::from_micros(1000));
         let stored = ObjectRef::decode(&number).unwrap();
         let mut origin = Origin::of(&stored.find_only_sibling().unwrap()).unwrap();
         origin.sibling.take_if(|_| !names_sibling);
         let parts = [None, Some(Mutation::assign("10")), Some(Mutation::increment(1))];
-        let issuer = Issuer {
-            last_dot: last_dot(2),
-            now: Hlc::from_micros(1000),
-            max_value_bytes: 1000,
-            can_have_imports: false,
-        };
+        let issuer = build_issuer(2, 1000);
         let around = Surroundings { can_write_notes: true, ..Surroundings::default() };
+        let mut counter = Vec::new();
         apply_parts(
             stored,
             &change,
@@ -231,23 +237,13 @@ mod tests {
     fn only_the_deletion_of_the_number_removes_it_in_every_order_of_merges() {
         let [number, counter] = convert_number(true);
         let [deleted, unrelated] = [(Some(&number[..]), 3), (None, 4)].map(|(stored, actor)| {
-            let mut object = Vec::new();
-            update::apply(
-                stored,
-                &Change::default(),
-                last_dot(actor),
-                Hlc::from_micros(1000),
-                &mut object,
-            )
-            .unwrap();
-            object
+            write_object(stored, &Change::default(), last_dot(actor), Hlc::from_micros(1000))
         });
         for (copies, count) in
             [([&counter, &unrelated, &deleted], 1), ([&counter, &unrelated, &number], 11)]
         {
             for order in [[0, 1, 2], [0, 2, 1], [1, 2, 0], [2, 0, 1]] {
-                let merged = merge_all(order.map(|at| &copies[at][..])).unwrap().unwrap();
-                let value = read_value(&ObjectRef::decode(&merged).unwrap(), 1).unwrap();
+                let value = read_merged(&order.map(|at| &copies[at][..]), 1);
                 assert_eq!(value, Some(TypedValue::Counter(count)), "{order:?}");
             }
         }
@@ -258,10 +254,8 @@ mod tests {
     fn deletion_of_a_counter_beside_the_number_leaves_the_number() {
         let [number, counter] = convert_number(true);
         let write = |stored: Option<&[u8]>, change: Change<'_>| {
-            let (last_dot, now) = (last_dot(3), Hlc::from_micros(1000));
-            let issuer = Issuer { last_dot, now, max_value_bytes: 1000, can_have_imports: false };
             let mut object = Vec::new();
-            crate::data_types::apply(stored, &change, issuer, &mut object).unwrap();
+            crate::data_types::apply(stored, &change, build_issuer(3, 1000), &mut object).unwrap();
             object
         };
         let (kind, increment) = (WriteKind::Mutation, Mutation::increment(3).encode());
@@ -270,8 +264,7 @@ mod tests {
         for (read, count) in [(&[][..], 14), (&other, 11), (&both, 1)] {
             let context = Some(&ObjectRef::decode(read).unwrap_or_default().context());
             let deleted = write(Some(&both), Change { context, ..Change::default() });
-            let merged = merge_all([&deleted[..], &counter]).unwrap().unwrap();
-            let value = read_value(&ObjectRef::decode(&merged).unwrap(), 1).unwrap();
+            let value = read_merged(&[&deleted[..], &counter], 1);
             assert_eq!(value, Some(TypedValue::Counter(count)));
         }
     }
@@ -280,8 +273,7 @@ mod tests {
     fn touch_ends_a_number_with_a_counter_beside_it_unless_a_longer_one_is_concurrent() {
         let [number, converted] = convert_number(true);
         let increment = |stored: Option<&[u8]>, actor, micros| {
-            let (last_dot, now) = (last_dot(actor), Hlc::from_micros(micros));
-            let issuer = Issuer { last_dot, now, max_value_bytes: 1000, can_have_imports: false };
+            let issuer = build_issuer(actor, micros);
             let (kind, value) = (WriteKind::Mutation, Mutation::increment(100).encode());
             let change = Change { kind, value: Some(&value), ..Change::default() };
             let around =
@@ -298,15 +290,14 @@ mod tests {
             touch::apply(Some(copy), &change, last_dot(actor), 9000, &mut touched).unwrap();
             touched
         };
-        let read = |copies: &[&[u8]]| {
-            let merged = merge_all(copies.iter().copied()).unwrap().unwrap();
-            read_value(&ObjectRef::decode(&merged).unwrap(), 300).unwrap()
-        };
         let both = merge_all([&increment(None, 3, 2000)[..], &number]).unwrap().unwrap();
         let (shorter, longer) = (touch(&both, 3, 100), touch(&number, 4, 900));
-        assert_eq!(read(&[&shorter, &longer, &converted]), Some(TypedValue::Counter(111)));
+        assert_eq!(
+            read_merged(&[&shorter, &longer, &converted], 300),
+            Some(TypedValue::Counter(111))
+        );
         let after_expiry = increment(Some(&converted), 2, 200_000);
-        assert_eq!(read(&[&shorter, &after_expiry]), Some(TypedValue::Counter(101)));
+        assert_eq!(read_merged(&[&shorter, &after_expiry], 300), Some(TypedValue::Counter(101)));
     }
 
     #[test]

@@ -48,7 +48,8 @@ pub fn hash_head(copy: Option<&[u8]>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::causality::update::{Change, apply};
+    use crate::causality::tests::write_object;
+    use crate::causality::update::Change;
     use crate::{Actor, Dot, Hlc};
 
     #[test]
@@ -58,10 +59,8 @@ mod tests {
             let token = [step; 16];
             let value = Some(&b"value"[..]);
             let change = Change { value, replace: true, token: Some(&token), ..Change::default() };
-            let mut next = Vec::new();
             let now = Hlc::from_micros(step.into());
-            apply(object.as_deref(), &change, Dot::new(Actor(1), 0), now, &mut next).unwrap();
-            object = Some(next);
+            object = Some(write_object(object.as_deref(), &change, Dot::new(Actor(1), 0), now));
         }
         let object = object.unwrap();
         let ignored = (0..object.len()).filter(|at| {

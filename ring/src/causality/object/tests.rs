@@ -2,6 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::causality::context::tests::generate_context;
+use crate::causality::tests::{build_sibling, encode_object};
 use crate::ids::Actor;
 
 fn generate_sibling() -> impl Strategy<Value = Sibling> {
@@ -25,12 +26,6 @@ fn generate_object() -> impl Strategy<Value = Object> {
         superseded.prune_tokens(&siblings.iter().map(Sibling::borrow).collect::<Vec<_>>());
         Object { context, siblings, superseded }
     })
-}
-
-fn encode_object(object: &Object) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    object.encode(&mut bytes).unwrap();
-    bytes
 }
 
 proptest! {
@@ -74,19 +69,6 @@ proptest! {
         if let Ok(view) = ObjectRef::decode(&bytes) {
             prop_assert_eq!(view.siblings().count(), view.len());
         }
-    }
-}
-
-fn build_sibling(value: &[u8]) -> Sibling {
-    Sibling {
-        dot: Dot::new(Actor(7), 2),
-        hlc: Hlc(0x0102),
-        tombstone: false,
-        repeated: false,
-        typed: false,
-        token: None,
-        expiry: Expiry::NEVER,
-        value: value.to_vec(),
     }
 }
 

@@ -1,13 +1,10 @@
 use super::*;
 use crate::causality::context::MAX_DOTS;
 use crate::causality::merge::merge_all;
+use crate::causality::tests::{build_put, write_object};
 use crate::ids::Actor;
 
 const ME: Dot = Dot { actor: Actor(7), counter: 0 };
-
-fn build_put(value: &[u8]) -> Change<'_> {
-    Change { value: Some(value), ..Change::default() }
-}
 
 fn apply_change(stored: &mut Option<Vec<u8>>, change: &Change<'_>) -> AppliedChange {
     let mut bytes = Vec::new();
@@ -21,7 +18,8 @@ fn decode_values(stored: &Option<Vec<u8>>) -> Vec<Vec<u8>> {
     object.values().map(|sibling| sibling.value.to_vec()).collect()
 }
 
-fn expect_first_attempt(applied: AppliedChange) -> CausalContext {
+fn apply_first_attempt(stored: &mut Option<Vec<u8>>, change: &Change<'_>) -> CausalContext {
+    let applied = apply_change(stored, change);
     assert!(!applied.is_retry);
     applied.context
 }
@@ -29,7 +27,7 @@ fn expect_first_attempt(applied: AppliedChange) -> CausalContext {
 #[test]
 fn write_supersedes_only_what_its_context_has_seen() {
     let mut stored = None;
-    let first = expect_first_attempt(apply_change(&mut stored, &build_put(b"a")));
+    let first = apply_first_attempt(&mut stored, &build_put(b"a"));
     apply_change(&mut stored, &build_put(b"b"));
     assert_eq!(decode_values(&stored), [b"a".to_vec(), b"b".to_vec()]);
     apply_change(&mut stored, &Change { context: Some(&first), ..build_put(b"c") });
@@ -40,7 +38,7 @@ fn write_supersedes_only_what_its_context_has_seen() {
 fn returned_context_excludes_concurrent_siblings() {
     let mut stored = None;
     apply_change(&mut stored, &build_put(b"a"));
-    let second = expect_first_attempt(apply_change(&mut stored, &build_put(b"b")));
+    let second = apply_first_attempt(&mut stored, &build_put(b"b"));
     apply_change(&mut stored, &Change { context: Some(&second), ..build_put(b"c") });
     assert_eq!(decode_values(&stored), [b"a".to_vec(), b"c".to_vec()]);
 }
@@ -50,11 +48,11 @@ fn returned_context_excludes_concurrent_siblings() {
 fn chained_write_contexts_stay_encodable() {
     let mut stored = None;
     apply_change(&mut stored, &build_put(b"other"));
-    let mut context = expect_first_attempt(apply_change(&mut stored, &build_put(b"0")));
+    let mut context = apply_first_attempt(&mut stored, &build_put(b"0"));
     for n in 1..3 * MAX_DOTS {
         let value = n.to_string();
         let change = Change { context: Some(&context), ..build_put(value.as_bytes()) };
-        context = expect_first_attempt(apply_change(&mut stored, &change));
+        context = apply_first_attempt(&mut stored, &change);
         assert_eq!(decode_values(&stored), [b"other".to_vec(), value.into_bytes()]);
         context.encode(1, 2, &mut Vec::new()).unwrap();
     }
@@ -65,10 +63,7 @@ fn replacing_write_leaves_one_sibling() {
     let mut stored = None;
     apply_change(&mut stored, &build_put(b"a"));
     apply_change(&mut stored, &build_put(b"b"));
-    let context = expect_first_attempt(apply_change(
-        &mut stored,
-        &Change { replace: true, ..build_put(b"c") },
-    ));
+    let context = apply_first_attempt(&mut stored, &Change { replace: true, ..build_put(b"c") });
     assert_eq!(decode_values(&stored), [b"c".to_vec()]);
     apply_change(&mut stored, &Change { context: Some(&context), ..build_put(b"d") });
     assert_eq!(decode_values(&stored), [b"d".to_vec()]);
@@ -127,7 +122,7 @@ fn retry_returns_a_context_with_all_dots_of_the_write() {
 #[test]
 fn deletion_does_not_reset_the_counter() {
     let mut stored = None;
-    let context = expect_first_attempt(apply_change(&mut stored, &build_put(b"a")));
+    let context = apply_first_attempt(&mut stored, &build_put(b"a"));
     apply_change(&mut stored, &Change { value: None, ..build_put(b"") });
     assert!(decode_values(&stored).is_empty());
     apply_change(&mut stored, &build_put(b"b"));
@@ -143,13 +138,12 @@ fn deletion_does_not_reset_the_counter() {
 fn dots_lost_in_a_crash_are_not_reissued() {
     let mut lost = None;
     let mut stored = None;
-    let old = expect_first_attempt(apply_change(&mut lost, &build_put(b"lost")));
+    let old = apply_first_attempt(&mut lost, &build_put(b"lost"));
     let after = Dot { counter: 100, ..ME };
     let new = apply(None, &build_put(b"new"), after, Hlc(5), stored.insert(Vec::new())).unwrap();
     assert!(!old.contains(Dot { counter: 101, ..ME }) && new.context.contains(after));
     let change = Change { context: Some(&old), ..build_put(b"old") };
-    let mut bytes = Vec::new();
-    apply(stored.as_deref(), &change, after, Hlc(6), &mut bytes).unwrap();
+    let bytes = write_object(stored.as_deref(), &change, after, Hlc(6));
     assert_eq!(decode_values(&Some(bytes)), [b"new".to_vec(), b"old".to_vec()]);
 }
 

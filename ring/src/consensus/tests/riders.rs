@@ -1,11 +1,6 @@
 //! Rounds that several operations share.
 
 use super::*;
-use crate::causality::repetition::Repetition;
-use crate::rpc::Call;
-use crate::rpc::operation::{Operation, Terms, Verdict, Write};
-use crate::rpc::register::Register;
-use crate::rpc::step::{Promise, Step};
 
 fn queue_write(world: &mut World<'_>, request: &ConditionalWrite<'_>, token: u8) -> Proposer {
     queue_attempt(world, request, token, None)
@@ -17,7 +12,7 @@ fn queue_attempt(
     token: u8,
     repetition: Option<Repetition>,
 ) -> Proposer {
-    let write = Some(Write {
+    let operation = to_operation(Write {
         body: request.encode(),
         token: [token; 16],
         repetition,
@@ -26,7 +21,6 @@ fn queue_attempt(
         terms: Terms { can_share: true, ..Terms::default() },
         ..Write::default()
     });
-    let operation = Operation { write, ..Operation::default() };
     let mut proposer = Proposer::new(b"key".to_vec(), operation, true, 1 << 40);
     proposer.tick(world, &mut Vec::new());
     proposer
@@ -44,8 +38,7 @@ fn propose_with_riders(world: &mut World<'_>) -> (Proposer, Register) {
     let effects = &mut Vec::new();
     holder.take_turn(world, effects);
     (0..2).for_each(|it| holder.on_response(NodeId(it), promise(None), world, effects));
-    let Some(Effect::Send { request, .. }) = effects.last() else { panic!("no accept") };
-    let Step::Store { register, .. } = to_step(request) else { panic!() };
+    let Step::Store { register, .. } = last_step(effects) else { panic!("{effects:?}") };
     (holder, register.to_register())
 }
 
@@ -132,12 +125,7 @@ fn start_crowd(
 #[test]
 fn round_takes_large_writes_by_the_bytes_that_it_copies() {
     let value = vec![7; 64 << 10];
-    let store = |expiry| {
-        let mut object = Vec::new();
-        let change = Change { value: Some(&value), expiry, ..Change::default() };
-        apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
-        Some(object)
-    };
+    let store = |expiry| Some(create_object(&Change { expiry, ..build_put(&value) }));
     for (condition, returns_previous, repetition, copy, expected) in [
         (Condition::Always, false, None, None, 200),
         (Condition::Always, false, Some(Repetition::Retry), None, 102),
@@ -154,12 +142,7 @@ fn round_takes_large_writes_by_the_bytes_that_it_copies() {
             for from in 0..3 {
                 let promise =
                     Promise { copy: copy.clone(), wall_micros: 2000, ..Promise::default() };
-                holder.on_response(
-                    NodeId(from),
-                    Some(Reply::Promise(promise.clone())),
-                    world,
-                    effects,
-                );
+                holder.on_response(NodeId(from), Some(Reply::Promise(promise)), world, effects);
             }
             for from in [0, 1, 0, 1] {
                 holder.on_response(NodeId(from), Some(Reply::Stored), world, effects);
@@ -184,8 +167,7 @@ fn rider_without_a_result_is_busy_after_half_of_its_time() {
             world.now = now;
             let mut effects = Vec::new();
             rider.end_ride(Fate::Undecided, world, &mut effects);
-            let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
-            assert_eq!(effects.first() == Some(&Effect::Reply(busy)), is_refused);
+            assert_eq!(effects.first() == Some(&BUSY), is_refused);
             assert_eq!(rider.is_queued(), !is_refused);
         });
     }
@@ -193,10 +175,7 @@ fn rider_without_a_result_is_busy_after_half_of_its_time() {
 
 #[test]
 fn only_replica_gets_8_mib_of_overwrites_and_only_those_can_be_in_doubt() {
-    with_proposer(|_, three| {
-        let alone =
-            ReplicaSet { replicas: vec![three.replicas.replicas[0]], ..ReplicaSet::default() };
-        let world = &mut World { replicas: &alone, ballots: three.ballots, ..*three };
+    with_one_replica(|world| {
         let (value, effects) = (vec![7; 1_000_000], &mut Vec::new());
         let put = ConditionalWrite::new(Condition::Always, Action::Put(&value));
         let mut holder = start_crowd(world, &put, None, effects);

@@ -2,16 +2,22 @@ use super::*;
 use crate::placement::table::PlacedNode;
 use crate::{Cycle, KeyspaceId, Replication};
 
+fn place_nodes(nodes: &[u128]) -> Vec<PlacedNode> {
+    nodes.iter().map(|id| PlacedNode { id: NodeId(*id), rack: id.to_string(), weight: 1 }).collect()
+}
+
 fn build_placement_table(epoch: u64, nodes: &[u128]) -> PlacementTable {
-    let placed = |id: &u128| PlacedNode { id: NodeId(*id), rack: id.to_string(), weight: 1 };
-    PlacementTable::create(Epoch(epoch), 16, 3, nodes.iter().map(placed).collect()).unwrap()
+    PlacementTable::create(Epoch(epoch), 16, 3, place_nodes(nodes)).unwrap()
+}
+
+fn begin_with(target: PlacementTable) -> Command {
+    Command::Begin { target, lost: BTreeSet::new(), counts: [].into() }
 }
 
 fn plan_change(topology: &Topology, nodes: &[u128]) -> Command {
-    let placed = |id: &u128| PlacedNode { id: NodeId(*id), rack: id.to_string(), weight: 1 };
     let epoch = Epoch(topology.table().epoch().0 + 1);
-    let target = topology.table().rebalance(epoch, nodes.iter().map(placed).collect()).unwrap();
-    Command::Begin { target, lost: BTreeSet::new(), counts: [].into() }
+    let target = topology.table().rebalance(epoch, place_nodes(nodes)).unwrap();
+    begin_with(target)
 }
 
 fn report_filled(topology: &Topology, node: u128) -> Command {
@@ -190,10 +196,6 @@ fn interrupted_return_starts_over_and_consults_nodes_that_became_stale_later() {
     assert!(topology.apply(&step(3, StaleStep::MarkAbsent(Cycle(20)))).is_err(), "the last node");
     assert!(topology.apply(&step(1, StaleStep::EndReturn(3))).is_err(), "the first return");
     assert!(!topology.apply(&step(1, StaleStep::EndReturn(6))).unwrap().is_stale(NodeId(1)));
-}
-
-fn begin_with(target: PlacementTable) -> Command {
-    Command::Begin { target, lost: BTreeSet::new(), counts: [].into() }
 }
 
 #[test]

@@ -55,6 +55,12 @@ fn build_topology(stage: Stage) -> Topology {
     topology
 }
 
+fn assert_fixed_bytes(name: &str, topology: Topology) {
+    let mut bytes = Vec::new();
+    topology.encode(&mut bytes);
+    assert_eq!(Topology::decode(&pin_bytes(name, &bytes)), Ok(topology));
+}
+
 #[test]
 fn topology_has_fixed_bytes() {
     let filled = [(NodeId(1), [Subpartition::from_index(3, 1)].into())].into();
@@ -63,9 +69,7 @@ fn topology_has_fixed_bytes() {
         ("filling", build_topology(Stage::Filling { filled })),
         ("settling", build_topology(Stage::Settling)),
     ] {
-        let mut bytes = Vec::new();
-        topology.encode(&mut bytes);
-        assert_eq!(Topology::decode(&pin_bytes(&format!("topology.{name}"), &bytes)), Ok(topology));
+        assert_fixed_bytes(&format!("topology.{name}"), topology);
     }
 }
 
@@ -101,9 +105,7 @@ fn stale_mark_has_fixed_bytes() {
     let mark = StaleMark { node: NodeId(2), horizon };
     assert_eq!(StaleMark::decode(&pin_bytes("topology.mark", &mark.encode())), Some(mark));
     let marked = Topology::first(build_table()).apply_mark(mark).unwrap();
-    let mut bytes = Vec::new();
-    marked.encode(&mut bytes);
-    assert_eq!(Topology::decode(&pin_bytes("topology.marked", &bytes)), Ok(marked));
+    assert_fixed_bytes("topology.marked", marked);
 }
 
 #[test]
@@ -125,9 +127,7 @@ fn creation_and_later_log_have_fixed_bytes() {
     assert_eq!(decode_creation(&creation).as_ref(), Some(&definition));
     let created = first.apply_raise(raise).apply_creation(definition).unwrap();
     let refounded = created.refound(NodeId(2)).unwrap();
-    let mut bytes = Vec::new();
-    refounded.encode(&mut bytes);
-    assert_eq!(Topology::decode(&pin_bytes("topology.refounded", &bytes)), Ok(refounded));
+    assert_fixed_bytes("topology.refounded", refounded);
 }
 
 fn build_config() -> ClusterConfig {

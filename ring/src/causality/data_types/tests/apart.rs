@@ -112,13 +112,22 @@ fn deletions_with_delayed_copies_match_the_model() {
     }
 }
 
-#[test]
-fn counters_that_come_and_go_leave_the_deduction_for_an_absent_replica() {
+fn increment(field: &str) -> Mutation {
+    Mutation::increment(1).at([field])
+}
+
+/// The second replica has removed the counter `x` of the first.
+fn create_peers_with_missed_removal() -> [Replica; 2] {
     let [mut absent, mut b] = create_peers();
-    let increment = |field: &str| Mutation::increment(1).at([field]);
     absent.mutate(increment("x")).unwrap();
     b.merge_copy(&absent);
     b.mutate(Mutation::remove_fields(["x"])).unwrap();
+    [absent, b]
+}
+
+#[test]
+fn counters_that_come_and_go_leave_the_deduction_for_an_absent_replica() {
+    let [mut absent, mut b] = create_peers_with_missed_removal();
     for number in 0..100 {
         let field = format!("{number:01000}");
         b.mutate(increment(&field)).unwrap();
@@ -193,11 +202,7 @@ fn counter_that_three_replicas_increment_and_delete_stays_small() {
 /// Each of the removed counters has an actor of its own, which never confirms the deduction.
 #[test]
 fn increments_are_refused_before_a_needed_deduction_is_dropped() {
-    let [mut absent, mut b] = create_peers();
-    let increment = |field: &str| Mutation::increment(1).at([field]);
-    absent.mutate(increment("x")).unwrap();
-    b.merge_copy(&absent);
-    b.mutate(Mutation::remove_fields(["x"])).unwrap();
+    let [mut absent, mut b] = create_peers_with_missed_removal();
     let field = "f".repeat(19_000);
     let refusal = (2..240).find_map(|number| {
         let refusal = b.mutate(increment(&field)).err();

@@ -52,6 +52,14 @@ fn build_set(members: &[&str]) -> Option<TypedValue> {
     Some(TypedValue::Set(members.iter().map(|member| member.as_bytes().to_vec()).collect()))
 }
 
+fn build_issuer(last_dot: Dot, now: Hlc) -> Issuer {
+    Issuer { last_dot, now, max_value_bytes: 20_000, can_have_imports: false }
+}
+
+fn build_mutation(encoded: &[u8]) -> Change<'_> {
+    Change { kind: WriteKind::Mutation, value: Some(encoded), ..Change::default() }
+}
+
 fn increment_often(replica: &mut Replica, times: usize) {
     for _ in 0..times {
         replica.mutate(Mutation::increment(1)).unwrap();
@@ -68,12 +76,8 @@ impl Replica {
         let now = Hlc::from_micros(self.advance_clock() + self.hybrid_lead);
         let surroundings = Surroundings { wall_micros: self.clock.get(), ..self.surroundings };
         let last_dot = Dot::new(self.actor, self.clock.get());
-        let issuer = Issuer {
-            last_dot,
-            now,
-            max_value_bytes: 20_000,
-            can_have_imports: self.can_have_imports,
-        };
+        let issuer =
+            Issuer { can_have_imports: self.can_have_imports, ..build_issuer(last_dot, now) };
         let stored = self.copy.as_deref();
         let mut object = Vec::new();
         let applied = match is_typed_write(stored, &change) {
@@ -142,11 +146,9 @@ fn hybrid_clock_that_is_ahead_drops_no_concurrent_increment_of_a_live_key() {
     let increment = |second: u64| {
         let value = Mutation::increment(1).encode();
         let ttl = Some(std::time::Duration::from_secs(40));
-        let change =
-            Change { kind: WriteKind::Mutation, value: Some(&value), ttl, ..Change::default() };
+        let change = Change { ttl, ..build_mutation(&value) };
         let now = Hlc::from_micros(3_600_000_000 + second);
-        let last_dot = Dot::new(Actor(second), 0);
-        let issuer = Issuer { last_dot, now, max_value_bytes: 20_000, can_have_imports: false };
+        let issuer = build_issuer(Dot::new(Actor(second), 0), now);
         let mut object = Vec::new();
         super::apply_at(None, &change, issuer, second * 1_000_000, &mut object).unwrap();
         object

@@ -34,16 +34,13 @@ fn removals_with_contexts_share_a_step_and_take_only_what_each_has_read() {
     let (present, ahead) = (own.read_context(), other.read_context());
     let removals = [("a", &old), ("b", &old), ("d", &ahead), ("c", &present), ("a", &present)];
     let values = removals.map(|(member, _)| Mutation::remove_members([member]).encode());
-    let mut changes =
-        Vec::from_iter(values.iter().zip(removals).map(|(value, (_, seen))| Change {
-            kind: WriteKind::Mutation,
-            value: Some(value),
-            context: Some(seen),
-            ..Change::default()
-        }));
+    let changes = values
+        .iter()
+        .zip(removals)
+        .map(|(value, (_, seen))| Change { context: Some(seen), ..build_mutation(value) });
+    let mut changes = Vec::from_iter(changes);
     changes.push(Change { context: None, ..changes[1] });
-    let (last_dot, now) = (Dot::new(own.actor, 9), Hlc::from_micros(9));
-    let issuer = Issuer { last_dot, now, max_value_bytes: 20_000, can_have_imports: false };
+    let issuer = build_issuer(Dot::new(own.actor, 9), Hlc::from_micros(9));
     let (mut expected, mut object) = (own.copy.clone().unwrap(), Vec::new());
     let group =
         apply_together(&expected, &changes, (issuer, own.surroundings), &mut object).unwrap();
@@ -68,11 +65,8 @@ fn removals_share_a_second_step_only_if_each_has_found_its_members() {
     let apply = |members: &[&str]| {
         let values =
             Vec::from_iter(members.iter().map(|it| Mutation::remove_members([*it]).encode()));
-        let change =
-            |value| Change { kind: WriteKind::Mutation, value: Some(value), ..Change::default() };
-        let changes = Vec::from_iter(values.iter().map(Vec::as_slice).map(change));
-        let (last_dot, now) = (Dot::new(replica.actor, 9), Hlc::from_micros(9));
-        let issuer = Issuer { last_dot, now, max_value_bytes: 20_000, can_have_imports: false };
+        let changes = Vec::from_iter(values.iter().map(|value| build_mutation(value)));
+        let issuer = build_issuer(Dot::new(replica.actor, 9), Hlc::from_micros(9));
         let stored = replica.copy.as_ref().unwrap();
         let group =
             apply_together(stored, &changes, (issuer, replica.surroundings), &mut Vec::new());
@@ -98,15 +92,11 @@ fn compare_groups([mut own, mut other]: [Replica; 2]) {
         let tokens =
             Vec::from_iter(values.iter().map(|_| u128::from(now + draw(400)).to_le_bytes()));
         let changes = Vec::from_iter(values.iter().zip(&tokens).map(|(value, token)| Change {
-            kind: WriteKind::Mutation,
-            value: Some(value),
             token: Some(token),
             attempt: Some(Attempt { first: now, now, stable_point: 0 }),
-            ..Change::default()
+            ..build_mutation(value)
         }));
-        let (last_dot, hlc) = (Dot::new(own.actor, now), Hlc::from_micros(now));
-        let issuer =
-            Issuer { last_dot, now: hlc, max_value_bytes: 20_000, can_have_imports: false };
+        let issuer = build_issuer(Dot::new(own.actor, now), Hlc::from_micros(now));
         let surroundings = Surroundings { wall_micros: now, ..own.surroundings };
         let mut expected = own.copy.clone().unwrap_or_default();
         let mut object = Vec::new();
