@@ -338,17 +338,12 @@ mod tests {
         assert!(refused.to_string().contains("set cluster.advertise_address"), "{refused}");
         config.cluster.advertise_address = Some(SocketAddr::from(([10, 0, 0, 1], 7000)).into());
         assert_eq!(config.cluster.validate(&config), Ok(()));
-        let advertised = |listening: ([u8; 4], u16)| {
-            config.cluster.advertised_client_address(&config, listening.into())
-        };
-        assert_eq!(
-            advertised(([0, 0, 0, 0], 4720)),
-            SocketAddr::from(([10, 0, 0, 1], 4720)).into()
-        );
-        assert_eq!(
-            advertised(([10, 5, 0, 1], 4720)),
-            SocketAddr::from(([10, 5, 0, 1], 4720)).into()
-        );
+        for (listening, expected) in [([0, 0, 0, 0], [10, 0, 0, 1]), ([10, 5, 0, 1], [10, 5, 0, 1])]
+        {
+            let advertised =
+                config.cluster.advertised_client_address(&config, (listening, 4720).into());
+            assert_eq!(advertised, SocketAddr::from((expected, 4720)).into());
+        }
         let warning = config.cluster.find_unreachable_client_address(&config).unwrap();
         assert!(warning.contains("127.0.0.1:4720"), "{warning}");
         config.clients = any;
@@ -365,30 +360,21 @@ mod tests {
                 .collect(),
             ..ClusterSettings::default()
         };
+        let fingerprint =
+            |settings: &ClusterSettings| settings.to_bootstrap_config(64).fingerprint();
         let one = settings("a", &[1, 2, 3]);
         let same = ClusterSettings { rack: "other".to_owned(), ..settings("a", &[3, 2, 1]) };
-        assert_eq!(
-            one.to_bootstrap_config(64).fingerprint(),
-            same.to_bootstrap_config(64).fingerprint()
-        );
-        assert_ne!(
-            one.to_bootstrap_config(64).fingerprint(),
-            settings("b", &[1, 2, 3]).to_bootstrap_config(64).fingerprint()
-        );
-        assert_ne!(
-            one.to_bootstrap_config(64).fingerprint(),
-            settings("a", &[1, 2]).to_bootstrap_config(64).fingerprint()
-        );
+        assert_eq!(fingerprint(&one), fingerprint(&same));
+        assert_ne!(fingerprint(&one), fingerprint(&settings("b", &[1, 2, 3])));
+        assert_ne!(fingerprint(&one), fingerprint(&settings("a", &[1, 2])));
         assert_eq!((one.effective_replicas(), settings("a", &[1]).effective_replicas()), (3, 1));
     }
 
     #[test]
     fn more_replicas_than_nodes_is_reported() {
-        let nodes = |count: u16| {
-            (1..=count).map(|port| SocketAddr::from(([127, 0, 0, 1], port)).into()).collect()
-        };
-        let find_shortfall = |replicas, count| {
-            let nodes = nodes(count);
+        let find_shortfall = |replicas, count: u16| {
+            let nodes =
+                (1..=count).map(|port| SocketAddr::from(([127, 0, 0, 1], port)).into()).collect();
             ClusterSettings { replicas, initial_nodes: nodes, ..ClusterSettings::default() }
                 .find_replica_shortfall()
         };

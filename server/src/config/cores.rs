@@ -225,6 +225,10 @@ mod tests {
         (config.count_data_cores(machine), config.control_cores)
     }
 
+    fn suggest_layout(file: &str, machine: &Resources, stored: Option<u16>) -> Option<String> {
+        load_config(file).suggest_layout(&Machine::default(), machine, stored)
+    }
+
     fn own(cpus: std::ops::Range<usize>) -> ControlCores {
         ControlCores::Cpus(cpus.collect())
     }
@@ -258,10 +262,7 @@ mod tests {
                 let first = fit(&file, &machine, None);
                 let stored = Some(first.0 as u16);
                 assert_eq!(fit(&file, &machine, stored), first);
-                assert_eq!(
-                    load_config(&file).suggest_layout(&Machine::default(), &machine, stored),
-                    None
-                );
+                assert_eq!(suggest_layout(&file, &machine, stored), None);
             }
         }
     }
@@ -286,15 +287,11 @@ mod tests {
     #[test]
     fn following_the_advice_gives_the_layout_of_a_new_node() {
         let machine = Resources::with_cpus(16);
-        let advice =
-            load_config(CLUSTER).suggest_layout(&Machine::default(), &machine, Some(16)).unwrap();
+        let advice = suggest_layout(CLUSTER, &machine, Some(16)).unwrap();
         let settings = advice.split_once(" set ").unwrap().1.split_once(", which").unwrap().0;
         let file = format!("{CLUSTER}{}", settings.replace(" and ", "\n"));
         assert_eq!(fit(&file, &machine, Some(16)), (12, own(12..16)));
-        assert_eq!(
-            load_config(&file).suggest_layout(&Machine::default(), &machine, Some(16)),
-            None
-        );
+        assert_eq!(suggest_layout(&file, &machine, Some(16)), None);
     }
 
     #[test]

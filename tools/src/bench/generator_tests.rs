@@ -74,19 +74,6 @@ fn start_server(refuse: u32) -> (String, Store) {
     (addr, store)
 }
 
-const READS: Mix = Mix {
-    read: 100,
-    update: 0,
-    insert: 0,
-    scan: 0,
-    read_modify_write: 0,
-    delete: 0,
-    extend: 0,
-    increment: 0,
-    set_field: 0,
-    conditional: 0,
-};
-
 fn build_setup(keys: u64, value_size: usize) -> Setup {
     Setup {
         part: Part { index: 0, count: 1 },
@@ -97,7 +84,7 @@ fn build_setup(keys: u64, value_size: usize) -> Setup {
             keys,
             key_size: 1,
             value_size: value_size as u32,
-            mix: READS,
+            mix: Mix { read: 100, ..Mix::default() },
             ..Workload::default()
         },
         prefix: "k:".to_owned(),
@@ -128,10 +115,8 @@ fn fill_repeats_refused_writes() {
     assert_eq!(store.lock().unwrap().len(), 500);
     assert_eq!(filled.window.successes, 500);
     assert_eq!(filled.recorder.errors["BUSY"], 7);
-    let get = run_plan(&addr, build_setup(500, 100), plan_requests(2000))
-        .recorder
-        .summarize_op(Op::Get)
-        .unwrap();
+    let read = run_plan(&addr, build_setup(500, 100), plan_requests(2000));
+    let get = read.recorder.summarize_op(Op::Get).unwrap();
     assert_eq!((get.count, get.missing), (2000, 0));
 }
 
@@ -189,7 +174,7 @@ fn large_values_are_encoded_only_as_fast_as_they_are_sent() {
 fn overwrites_add_no_key_whatever_the_workload() {
     let (addr, store) = start_server(0);
     let mut setup = build_setup(10, 10);
-    setup.workload.mix = Mix { read: 50, insert: 50, ..READS };
+    setup.workload.mix = Mix { read: 50, insert: 50, ..Mix::default() };
     let result = run_plan(&addr, setup, Plan { only_overwrites: true, ..plan_requests(300) });
     assert_eq!(result.recorder.summarize_op(Op::Put).unwrap().count, 300);
     assert_eq!(store.lock().unwrap().len(), 10);
@@ -211,10 +196,8 @@ fn read_modify_write_writes_and_counts_once() {
     let (addr, store) = start_server(0);
     let mut setup = build_setup(1, 10);
     setup.workload.mix = Mix { read_modify_write: 100, ..Mix::default() };
-    assert_eq!(
-        run_plan(&addr, setup, plan_requests(20)).recorder.summarize_op(Op::Rmw).unwrap().count,
-        20
-    );
+    let result = run_plan(&addr, setup, plan_requests(20));
+    assert_eq!(result.recorder.summarize_op(Op::Rmw).unwrap().count, 20);
     assert_eq!(store.lock().unwrap().len(), 1);
 }
 

@@ -239,10 +239,6 @@ mod tests {
     use super::*;
     use crate::bench::text::MAX_LINE_BYTES;
 
-    fn build_reply(consumed: usize, outcome: Outcome<'_>) -> ParsedReply<'_> {
-        ParsedReply::Reply { consumed, id: None, outcome }
-    }
-
     #[test]
     fn requests_are_resp_arrays() {
         let mut driver = RespDriver::new("unused");
@@ -257,22 +253,15 @@ mod tests {
     #[test]
     fn each_reply_type_is_parsed() {
         let mut driver = RespDriver::new("unused");
-        assert_eq!(
-            driver.parse(&mut VecDeque::new(), b"+OK\r\n+OK\r\n").unwrap(),
-            build_reply(5, Outcome::Stored)
-        );
-        assert_eq!(
-            driver.parse(&mut VecDeque::new(), b"$-1\r\n").unwrap(),
-            build_reply(5, Outcome::Missing)
-        );
-        assert_eq!(
-            driver.parse(&mut VecDeque::new(), b"$3\r\nabc\r\nrest").unwrap(),
-            build_reply(9, Outcome::Value(b"abc"))
-        );
-        assert_eq!(
-            driver.parse(&mut VecDeque::new(), b"-OOM command not allowed\r\n").unwrap(),
-            build_reply(26, Outcome::Failed("OOM".into()))
-        );
+        for (input, consumed, outcome) in [
+            (&b"+OK\r\n+OK\r\n"[..], 5, Outcome::Stored),
+            (b"$-1\r\n", 5, Outcome::Missing),
+            (b"$3\r\nabc\r\nrest", 9, Outcome::Value(b"abc")),
+            (b"-OOM command not allowed\r\n", 26, Outcome::Failed("OOM".into())),
+        ] {
+            let expected = ParsedReply::Reply { consumed, id: None, outcome };
+            assert_eq!(driver.parse(&mut VecDeque::new(), input).unwrap(), expected);
+        }
     }
 
     #[test]

@@ -189,6 +189,11 @@ impl WalGrowth {
 mod tests {
     use super::*;
 
+    /// A reading whose write amplification is 3 and has no debt.
+    fn build_reading(seconds: f64, turnover: f64) -> Reading {
+        Reading { seconds, turnover, done: 3.0, due: 3.0, tree: None, preallocated: 0.0 }
+    }
+
     /// Each second overwrites a tenth of the data, which is flushed. Every `period` seconds a
     /// compaction writes `merged` times the data and removes what was flushed. Returns the first
     /// settled reading.
@@ -237,14 +242,7 @@ mod tests {
             let mut settling = Settling::default();
             for second in (1..=20).map(f64::from) {
                 let tree = Some(TreeChange { flushed_bytes, grown_bytes: 0.0 });
-                settling.record(Reading {
-                    seconds: second,
-                    turnover: second,
-                    done: 3.0,
-                    due,
-                    tree,
-                    preallocated: 0.0,
-                });
+                settling.record(Reading { due, tree, ..build_reading(second, second) });
             }
             settling.find_shortfall()
         };
@@ -257,13 +255,7 @@ mod tests {
     fn wal_that_grows_at_a_constant_rate_has_not_settled() {
         let mut settling = Settling::default();
         for turnover in (1..=20).map(f64::from) {
-            settling.record(Reading {
-                turnover,
-                done: 3.0,
-                due: 3.0,
-                preallocated: 1.0,
-                ..Reading::default()
-            });
+            settling.record(Reading { preallocated: 1.0, ..build_reading(0.0, turnover) });
         }
         assert_eq!(settling.find_shortfall(), Some(Shortfall::Preallocation));
     }
@@ -283,15 +275,7 @@ mod tests {
     fn time_left_follows_from_the_turnover() {
         let mut settling = Settling::default();
         for second in (1..=10).map(f64::from) {
-            let turnover = second / 20.0;
-            settling.record(Reading {
-                seconds: second,
-                turnover,
-                done: 3.0,
-                due: 3.0,
-                tree: None,
-                preallocated: 0.0,
-            });
+            settling.record(build_reading(second, second / 20.0));
         }
         assert_eq!(settling.estimate_seconds_left(), 30.0);
     }

@@ -196,13 +196,20 @@ mod tests {
         }
     }
 
-    fn build_load_args(root: &Path, acked: Option<PathBuf>) -> LoadArgs {
+    async fn load(
+        store: &MapStore,
+        root: &Path,
+        acked: Option<PathBuf>,
+    ) -> Result<Summary, CliError> {
         let durability = crate::common::args::DurabilityArg::Durable;
-        LoadArgs { tree: build_tree_args(root), acked, durability }
+        load_tree(store, &LoadArgs { tree: build_tree_args(root), acked, durability }, 1 << 20)
+            .await
     }
 
-    fn build_verify_args(root: &Path, acked: Option<PathBuf>) -> VerifyArgs {
-        VerifyArgs { tree: build_tree_args(root), acked }
+    async fn verify(store: &MapStore, root: &Path, acked: Option<PathBuf>) -> Summary {
+        verify_tree(store, &VerifyArgs { tree: build_tree_args(root), acked }, 1 << 20)
+            .await
+            .unwrap()
     }
 
     #[test]
@@ -210,18 +217,15 @@ mod tests {
         let root = create_tree(100);
         let store = MapStore::default();
         block_on(async {
-            let loaded =
-                load_tree(&store, &build_load_args(root.path(), None), 1 << 20).await.unwrap();
+            let loaded = load(&store, root.path(), None).await.unwrap();
             assert_eq!(loaded.files, 100);
-            let clean =
-                verify_tree(&store, &build_verify_args(root.path(), None), 1 << 20).await.unwrap();
+            let clean = verify(&store, root.path(), None).await;
             assert_eq!(clean.files, 100);
             assert_eq!(clean.bytes, loaded.bytes);
             assert!(clean.is_clean());
             store.values.borrow_mut().remove(&b"p/sub/0007"[..]);
             store.values.borrow_mut().get_mut(&b"p/sub/0050"[..]).unwrap()[99] ^= 1;
-            let dirty =
-                verify_tree(&store, &build_verify_args(root.path(), None), 1 << 20).await.unwrap();
+            let dirty = verify(&store, root.path(), None).await;
             assert_eq!(dirty.files, 98);
             assert_eq!(dirty.missing, 1);
             assert_eq!(dirty.different, 1);
@@ -236,17 +240,12 @@ mod tests {
         let store = MapStore::default();
         store.max_keys.set(Some(25));
         block_on(async {
-            let failed =
-                load_tree(&store, &build_load_args(root.path(), Some(acked.clone())), 1 << 20)
-                    .await;
+            let failed = load(&store, root.path(), Some(acked.clone())).await;
             assert_eq!(failed.unwrap_err().exit, Exit::Unavailable);
             let keys = journal::read(&acked).unwrap();
             assert_eq!(keys.len(), 25);
             assert!(keys.iter().all(|key| store.values.borrow().contains_key(key)));
-            let checked =
-                verify_tree(&store, &build_verify_args(root.path(), Some(acked)), 1 << 20)
-                    .await
-                    .unwrap();
+            let checked = verify(&store, root.path(), Some(acked)).await;
             assert_eq!(checked.files, 25);
             assert!(checked.is_clean());
         });
@@ -257,8 +256,7 @@ mod tests {
         block_on(async {
             let store = MapStore::default();
             let missing = Path::new("/nonexistent/tree");
-            let error =
-                load_tree(&store, &build_load_args(missing, None), 1 << 20).await.unwrap_err();
+            let error = load(&store, missing, None).await.unwrap_err();
             assert_eq!(error.exit, Exit::Data);
         });
     }

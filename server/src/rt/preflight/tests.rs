@@ -5,6 +5,20 @@ fn has_passed(findings: &[Finding]) -> bool {
     findings.iter().all(|found| found.result.is_ok())
 }
 
+fn build_requirements(data_dir: PathBuf) -> Requirements {
+    Requirements {
+        data_dir,
+        client_address: None,
+        front_end_addresses: Vec::new(),
+        peer_address: None,
+        cores: 1,
+        open_files: 64,
+        free_bytes: 1,
+        has_data: false,
+        needs_durable_disk: false,
+    }
+}
+
 #[test]
 fn kernel_releases_compare_as_numbers() {
     assert_eq!(parse_version("6.18.44-fc"), Some((6, 18)));
@@ -17,17 +31,7 @@ fn kernel_releases_compare_as_numbers() {
 fn directory_and_port_in_use_have_own_exit_codes() {
     let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut requirements = Requirements {
-        data_dir: dir.path().join("node"),
-        client_address: None,
-        front_end_addresses: Vec::new(),
-        peer_address: None,
-        cores: 1,
-        open_files: 64,
-        free_bytes: 1,
-        has_data: false,
-        needs_durable_disk: false,
-    };
+    let mut requirements = build_requirements(dir.path().join("node"));
     let first = prepare_start(&requirements).unwrap();
     let again = prepare_start(&requirements).unwrap_err();
     assert_eq!(again.exit_code(), 77, "{again}");
@@ -40,17 +44,7 @@ fn directory_and_port_in_use_have_own_exit_codes() {
 #[test]
 fn check_all_leaves_no_files_behind() {
     let dir = tempfile::tempdir().unwrap();
-    let mut requirements = Requirements {
-        data_dir: dir.path().join("not/yet"),
-        client_address: None,
-        front_end_addresses: Vec::new(),
-        peer_address: None,
-        cores: 1,
-        open_files: 64,
-        free_bytes: 1,
-        has_data: false,
-        needs_durable_disk: false,
-    };
+    let mut requirements = build_requirements(dir.path().join("not/yet"));
     assert!(has_passed(&check_all(&requirements)));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     fs::create_dir_all(&requirements.data_dir).unwrap();
@@ -90,17 +84,8 @@ fn soft_limit_of_open_files_is_raised_to_the_hard_limit() {
 #[test]
 fn full_disk_prevents_only_the_first_start() {
     let dir = tempfile::tempdir().unwrap();
-    let mut requirements = Requirements {
-        data_dir: dir.path().to_owned(),
-        client_address: None,
-        front_end_addresses: Vec::new(),
-        peer_address: None,
-        cores: 1,
-        open_files: 64,
-        free_bytes: u64::MAX,
-        has_data: false,
-        needs_durable_disk: false,
-    };
+    let mut requirements =
+        Requirements { free_bytes: u64::MAX, ..build_requirements(dir.path().to_owned()) };
     assert_eq!(prepare_start(&requirements).unwrap_err().exit_code(), 76);
     requirements.has_data = true;
     drop(prepare_start(&requirements).unwrap());
@@ -113,15 +98,11 @@ fn each_failure_is_one_line_with_a_fix() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("file"), b"").unwrap();
     let impossible = Requirements {
-        data_dir: dir.path().join("file"),
         client_address: Some("192.0.2.1:1".parse().unwrap()),
-        front_end_addresses: Vec::new(),
-        peer_address: None,
         cores: usize::MAX >> 40,
         open_files: u64::MAX,
         free_bytes: u64::MAX,
-        has_data: false,
-        needs_durable_disk: false,
+        ..build_requirements(dir.path().join("file"))
     };
     let failed: Vec<_> =
         check_all(&impossible).into_iter().filter_map(|found| found.result.err()).collect();

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use ahash::AHashMap;
-use coronet_server::node::{ConnId, ConnKind, CoreMessage, OutputState};
+use coronet_server::node::{ConnId, ConnKind, OutputState};
 use coronet_server::rt::ConnectionHandler;
 
 #[derive(Default)]
@@ -47,8 +47,6 @@ impl EchoHandler {
 }
 
 impl ConnectionHandler for EchoHandler {
-    fn on_dial_failed(&self, _: u64) {}
-
     fn connect(&self, conn: ConnId, _: ConnKind) {
         self.state.borrow_mut().connections.insert(conn, Connection::default());
     }
@@ -77,8 +75,6 @@ impl ConnectionHandler for EchoHandler {
         self.disconnect(conn);
         Vec::new()
     }
-
-    fn on_core_message(&self, _: CoreMessage) {}
 
     fn next_dirty(&self) -> Option<ConnId> {
         self.state.borrow_mut().dirty.pop_front()

@@ -11,9 +11,7 @@ struct PingPong {
 
 impl ConnectionHandler for PingPong {
     fn connect(&self, _: ConnId, _: ConnKind) {}
-    fn on_dial_failed(&self, _: u64) {}
     fn receive(&self, _: ConnId, _: &[u8]) {}
-    fn on_end_of_input(&self, _: ConnId) {}
     fn disconnect(&self, _: ConnId) {}
 
     fn release(&self, _: ConnId) -> Vec<u8> {
@@ -44,38 +42,33 @@ impl ConnectionHandler for PingPong {
     }
 }
 
-#[test]
-fn messages_wake_sleeping_cores() {
-    const ROUND_TRIPS: u64 = 50_000; // each way
+/// Core 0 sends `pings` messages, and each core sends up to `replies` back. Stops the cores once
+/// `awaited` messages have arrived, and returns the final count.
+fn exchange_pings(pings: u64, replies: u64, awaited: u64) -> u64 {
     let received = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&received);
     let (_, cores) = start_server(2, 10, move |env| {
         if env.core() == CoreId(0) {
-            env.send(CoreId(1), CoreMessage::Ping);
+            (0..pings).for_each(|_| env.send(CoreId(1), CoreMessage::Ping));
         }
-        PingPong { env, left: Cell::new(ROUND_TRIPS), received: Arc::clone(&counter) }
+        PingPong { env, left: Cell::new(replies), received: Arc::clone(&counter) }
     });
-    // With one message in flight, its receiver is asleep each time.
-    while received.load(Ordering::Relaxed) < 2 * ROUND_TRIPS {
+    while received.load(Ordering::Relaxed) < awaited {
         thread::sleep(Duration::from_millis(5));
     }
     stop_server(cores);
+    received.load(Ordering::Relaxed)
+}
+
+#[test]
+fn messages_wake_sleeping_cores() {
+    const ROUND_TRIPS: u64 = 50_000; // each way
+    // With one message in flight, its receiver is asleep each time.
+    exchange_pings(1, ROUND_TRIPS, 2 * ROUND_TRIPS);
 }
 
 #[test]
 fn flood_of_messages_overflows_without_loss() {
     const FLOOD_MESSAGES: u64 = 100_000;
-    let received = Arc::new(AtomicU64::new(0));
-    let counter = Arc::clone(&received);
-    let (_, cores) = start_server(2, 10, move |env| {
-        for _ in 0..if env.core() == CoreId(0) { FLOOD_MESSAGES } else { 0 } {
-            env.send(CoreId(1), CoreMessage::Ping);
-        }
-        PingPong { env, left: Cell::new(0), received: Arc::clone(&counter) }
-    });
-    while received.load(Ordering::Relaxed) < FLOOD_MESSAGES {
-        thread::sleep(Duration::from_millis(5));
-    }
-    stop_server(cores);
-    assert_eq!(received.load(Ordering::Relaxed), FLOOD_MESSAGES);
+    assert_eq!(exchange_pings(FLOOD_MESSAGES, 0, FLOOD_MESSAGES), FLOOD_MESSAGES);
 }

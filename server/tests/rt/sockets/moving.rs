@@ -24,8 +24,6 @@ impl MovingHandler {
 }
 
 impl ConnectionHandler for MovingHandler {
-    fn on_dial_failed(&self, _: u64) {}
-
     fn connect(&self, conn: ConnId, _: ConnKind) {
         self.inputs.borrow_mut().insert(conn, Connection::default());
     }
@@ -62,8 +60,6 @@ impl ConnectionHandler for MovingHandler {
     fn release(&self, conn: ConnId) -> Vec<u8> {
         self.inputs.borrow_mut().remove(&conn).unwrap().input
     }
-
-    fn on_core_message(&self, _: CoreMessage) {}
 
     fn next_dirty(&self) -> Option<ConnId> {
         self.dirty.borrow_mut().pop_front()

@@ -293,14 +293,11 @@ mod tests {
     use coronet_lsm::env::Nanos;
     use coronet_ring::topology::ClusterVersion;
     use coronet_ring::upgrade::{Release, Upgrade};
-    use coronet_ring::{Epoch, Incarnation, PlacedNode, PlacementTable};
+    use coronet_ring::{Epoch, PlacedNode, PlacementTable};
 
+    use super::super::tests::{new_links, pass_output};
     use super::*;
     use crate::node::ConnKind;
-
-    fn new_links(cluster: u64, node: u128) -> PeerLinks {
-        PeerLinks::new(PeerHandshake::new(cluster, NodeId(node), Incarnation(1), Epoch(1)))
-    }
 
     /// Dials `there` at `address` and returns the notices of `here`.
     fn run_handshake(
@@ -315,12 +312,8 @@ mod tests {
         let dial = here.tick(now, 0).into_iter().find(|dial| dial.address == address);
         here.connect(conn, ConnKind::Dialed(dial.expect("the address is dialed").id), now);
         there.connect(conn, ConnKind::Peer, now);
-        let mut bytes = Vec::new();
-        here.take_output(conn, &mut bytes);
-        there.receive(conn, &bytes);
-        bytes.clear();
-        there.take_output(conn, &mut bytes);
-        here.receive(conn, &bytes);
+        pass_output(here, there, conn);
+        pass_output(there, here, conn);
         take_notices(here)
     }
 
@@ -358,10 +351,7 @@ mod tests {
             (here.handshake.max_version, there.handshake.max_version) = (dialing, accepting);
             let (now, conn) = (Nanos(1), ConnId(1));
             let pass = |from: &mut PeerLinks, to: &mut PeerLinks| {
-                let mut bytes = Vec::new();
-                from.take_output(conn, &mut bytes);
-                to.receive(conn, &bytes);
-                bytes[VERSION_OFFSET]
+                pass_output(from, to, conn)[VERSION_OFFSET]
             };
             here.dialer_mut().add_target("a:1", now);
             let dial = here.tick(now, 0).remove(0);

@@ -381,9 +381,19 @@ mod tests {
 
     use super::*;
 
-    fn build_write(bytes: usize) -> PeerMessage {
-        let object = vec![0; bytes];
-        let durability = Durability::Durable;
+    pub(super) fn new_links(cluster: u64, node: u128) -> PeerLinks {
+        PeerLinks::new(PeerHandshake::new(cluster, NodeId(node), Incarnation(1), Epoch(1)))
+    }
+
+    /// Passes the output of `from` to `to`, and returns it.
+    pub(super) fn pass_output(from: &mut PeerLinks, to: &mut PeerLinks, conn: ConnId) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        from.take_output(conn, &mut bytes);
+        to.receive(conn, &bytes);
+        bytes
+    }
+
+    pub(super) fn build_request(request: Call) -> PeerMessage {
         PeerMessage::Request {
             rpc_id: 1,
             topology: 1,
@@ -392,33 +402,33 @@ mod tests {
             keyspace: 0,
             partition: PartitionId(0),
             key: b"k".to_vec(),
-            request: Call::Merge { object, durability, hint_for: None },
+            request,
         }
+    }
+
+    fn build_write(bytes: usize) -> PeerMessage {
+        let object = vec![0; bytes];
+        let durability = Durability::Durable;
+        build_request(Call::Merge { object, durability, hint_for: None })
     }
 
     #[test]
     fn writes_wait_for_a_slow_node_until_the_queue_is_full() {
         let node = NodeId(2);
         let conn = ConnId(1);
-        let mut links = PeerLinks::new(PeerHandshake::new(7, NodeId(1), Incarnation(1), Epoch(1)));
+        let mut links = new_links(7, 1);
         let write = build_write(16 << 20);
-        assert_eq!(
-            links.send_request(node, |into| write.write(into), None),
-            Err(ReplicaError::ShuttingDown)
-        );
+        let send = |links: &mut PeerLinks| links.send_request(node, |into| write.write(into), None);
+        assert_eq!(send(&mut links), Err(ReplicaError::ShuttingDown));
         let link = PeerLink::new(LinkDirection::Outbound("127.0.0.1:2".to_owned()), Nanos(1));
         links.links.insert(conn, link);
         links.outbound.insert(node, conn);
-        let accepted = (0..100)
-            .take_while(|_| links.send_request(node, |into| write.write(into), None).is_ok());
+        let accepted = (0..100).take_while(|_| send(&mut links).is_ok());
         assert!(accepted.count() > MAX_QUEUED_BYTES >> 24);
-        assert_eq!(
-            links.send_request(node, |into| write.write(into), None),
-            Err(ReplicaError::Busy)
-        );
+        assert_eq!(send(&mut links), Err(ReplicaError::Busy));
         let credit = Credit { processed: u64::MAX, received: 0 };
         links.links.get_mut(&conn).unwrap().on_credit(credit, Nanos(1));
-        assert_eq!(links.send_request(node, |into| write.write(into), None), Ok(()));
+        assert_eq!(send(&mut links), Ok(()));
     }
 
     #[test]

@@ -88,10 +88,10 @@ impl PeerLinks {
 
 #[cfg(test)]
 mod tests {
-    use coronet_net::peer::{PeerHandshake, PeerMessage};
+    use coronet_net::peer::PeerMessage;
     use coronet_ring::rpc::Call;
-    use coronet_ring::{Epoch, Incarnation, PartitionId};
 
+    use super::super::tests::{build_request, new_links, pass_output};
     use super::*;
     use crate::node::ConnKind;
     use crate::node::cluster::peers::dialing::Dial;
@@ -109,16 +109,12 @@ mod tests {
         dials: Vec<Dial>,
     }
 
-    fn new_links(node: NodeId) -> PeerLinks {
-        PeerLinks::new(PeerHandshake::new(7, node, Incarnation(1), Epoch(1)))
-    }
-
     impl Pair {
         fn new() -> Self {
             let now = Nanos(1);
             let conn = ConnId(0);
-            let here = new_links(HERE);
-            let there = new_links(THERE);
+            let here = new_links(7, HERE.0);
+            let there = new_links(7, THERE.0);
             let mut pair = Pair { now, here, there, conn, dials: Vec::new() };
             pair.here.dialer_mut().add_target("127.0.0.1:1", now);
             pair.dials = pair.here.tick(now, 0);
@@ -139,12 +135,8 @@ mod tests {
         /// Transfers all output in both directions.
         fn transfer_output(&mut self) {
             for _ in 0..4 {
-                let mut bytes = Vec::new();
-                self.here.take_output(self.conn, &mut bytes);
-                self.there.receive(self.conn, &bytes);
-                bytes.clear();
-                self.there.take_output(self.conn, &mut bytes);
-                self.here.receive(self.conn, &bytes);
+                pass_output(&mut self.here, &mut self.there, self.conn);
+                pass_output(&mut self.there, &mut self.here, self.conn);
             }
         }
 
@@ -192,16 +184,7 @@ mod tests {
         let mut pair = Pair::new();
         assert!(pair.advance_time(STALL_TIMEOUT * 3, true).is_empty(), "nothing was sent");
         // The request is received, but never processed.
-        let message = PeerMessage::Request {
-            rpc_id: 1,
-            topology: 1,
-            timeout_us: 0,
-            cycle: coronet_ring::Cycle(0),
-            keyspace: 0,
-            partition: PartitionId(0),
-            key: b"k".to_vec(),
-            request: Call::Read { max_inline_bytes: 0 },
-        };
+        let message = build_request(Call::Read { max_inline_bytes: 0 });
         assert_eq!(pair.here.send_request(THERE, |into| message.write(into), None), Ok(()));
         assert!(pair.advance_time(STALL_TIMEOUT * 3, true).is_empty());
     }
