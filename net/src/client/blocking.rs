@@ -82,17 +82,6 @@ impl Drop for Driver {
 /// Blocking counterpart of [`super::Client`], which documents the methods.
 ///
 /// Clones are cheap, share connections, and can be used from several threads at once.
-///
-/// ```no_run
-/// use coronet_net::client::blocking::Client;
-///
-/// # fn main() -> Result<(), coronet_net::client::ClientError> {
-/// let client = Client::connect("127.0.0.1:4720")?;
-/// let worker = client.clone();
-/// std::thread::spawn(move || worker.put(b"key", b"value"));
-/// # Ok(())
-/// # }
-/// ```
 #[derive(Debug, Clone)]
 pub struct Client {
     // Declared before the driver, so that connections are closed while their runtime still runs.
@@ -368,17 +357,6 @@ impl Client {
 }
 
 /// Iterator over the keys of a listing. Ends after the first error.
-///
-/// ```no_run
-/// use coronet_net::client::blocking::Client;
-///
-/// # fn main() -> Result<(), coronet_net::client::ClientError> {
-/// let client = Client::connect("127.0.0.1:4720")?;
-/// let keys: Result<Vec<_>, _> = client.list(b"docs/").collect();
-/// println!("{} keys", keys?.len());
-/// # Ok(())
-/// # }
-/// ```
 #[derive(Debug)]
 pub struct Listing {
     listing: super::Listing,

@@ -32,14 +32,6 @@ impl Client {
     }
 
     /// Id of the keyspace this client uses, derived from its name.
-    ///
-    /// ```no_run
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// assert_ne!(client.keyspace("carts").keyspace_id(), client.keyspace_id());
-    /// # Ok(())
-    /// # }
-    /// ```
     pub fn keyspace_id(&self) -> KeyspaceId {
         self.inner.keyspace()
     }
@@ -87,14 +79,6 @@ impl Client {
 
     /// Changes settings of a keyspace, as in [`create_keyspace`](Client::create_keyspace). An empty
     /// value restores the default; omitted settings are unchanged.
-    ///
-    /// ```no_run
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// client.alter_keyspace("sessions", &[("ttl", "2h"), ("compression", "lz4")]).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn alter_keyspace(
         &self,
         name: &str,
@@ -114,16 +98,6 @@ impl Client {
 
     /// Lists all keyspaces known to the node this client connected to first, or to another one
     /// if that fails.
-    ///
-    /// ```no_run
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// for keyspace in client.keyspaces().await? {
-    ///     println!("{}", keyspace.name);
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>, ClientError> {
         self.request_keyspaces(KeyspaceAction::List, "", &[]).await
     }

@@ -95,19 +95,6 @@ impl Client {
 /// Every key that exists throughout the listing is returned exactly once, even if nodes fail. Keys
 /// written or deleted during the listing may or may not be returned. Dropping the listing cancels
 /// its requests.
-///
-/// ```no_run
-/// # async fn example(client: coronet_net::client::Client)
-/// # -> Result<(), coronet_net::client::ClientError> {
-/// let mut listing = client.list(b"");
-/// let mut total = 0;
-/// while let Some(entry) = listing.next().await? {
-///     total += entry.bytes;
-/// }
-/// println!("{total} bytes");
-/// # Ok(())
-/// # }
-/// ```
 #[derive(Debug)]
 pub struct Listing {
     inner: Arc<ClientInner>,

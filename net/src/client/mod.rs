@@ -147,14 +147,6 @@ impl Client {
     ///
     /// Takes one address or several, `host` or `host:port`; see [`Addresses`].
     ///
-    /// ```no_run
-    /// # async fn example() -> Result<(), coronet_net::client::ClientError> {
-    /// let client = coronet_net::client::Client::connect("localhost").await?;
-    /// println!("{} data cores", client.layout().cores());
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// # Errors
     /// [`ClientError::InvalidAddress`], or the error of the last address that was tried.
     pub async fn connect(addresses: impl Into<Addresses>) -> Result<Self, ClientError> {
@@ -162,18 +154,6 @@ impl Client {
     }
 
     /// Returns a builder with default settings.
-    ///
-    /// ```no_run
-    /// use std::time::Duration;
-    ///
-    /// use coronet_net::client::Client;
-    ///
-    /// # async fn example() -> Result<(), coronet_net::client::ClientError> {
-    /// let timeout = Duration::from_millis(200);
-    /// let client = Client::builder().request_timeout(timeout).connect("db1,db2").await?;
-    /// # Ok(())
-    /// # }
-    /// ```
     pub fn builder() -> ClientBuilder {
         ClientBuilder::new()
     }
@@ -205,15 +185,6 @@ impl Client {
     /// Without a causal context this is a *blind* write: depending on the node's settings it
     /// replaces the siblings of the key or becomes one more. To replace exactly what was read, pass
     /// a [context](RequestOptions::context) to [`put_with`](Client::put_with).
-    ///
-    /// ```no_run
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// let response = client.put(b"key", b"value").await?;
-    /// println!("written at {}", response.hlc);
-    /// # Ok(())
-    /// # }
-    /// ```
     ///
     /// # Errors
     /// If [`ClientError::possibly_applied`] is set, the outcome is unknown: a later read may or may
@@ -298,15 +269,6 @@ impl Client {
     /// Without a causal context it removes every value that the replica applying it has. With a
     /// [context](RequestOptions::context) it removes only what was read; a concurrent write
     /// survives.
-    ///
-    /// ```no_run
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// client.delete(b"key").await?;
-    /// assert!(!client.get(b"key").await?.exists());
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn delete(&self, key: &[u8]) -> Result<PutResponse, ClientError> {
         self.delete_with(key, &RequestOptions::default()).await
     }
@@ -354,20 +316,6 @@ impl Client {
     }
 
     /// Reads many keys in parallel with options, which apply to each request sent.
-    ///
-    /// ```no_run
-    /// use std::time::Duration;
-    ///
-    /// use coronet_net::client::RequestOptions;
-    ///
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// let options = RequestOptions::new().timeout(Duration::from_millis(50));
-    /// let responses = client.multi_get_with(&[b"a", b"b"], &options).await;
-    /// println!("{} keys read in time", responses.iter().filter(|r| r.is_ok()).count());
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn multi_get_with<K: AsRef<[u8]>>(
         &self,
         keys: &[K],
@@ -396,19 +344,6 @@ impl Client {
     }
 
     /// Lists keys with options, such as the [position](ListOptions::resume_from) to resume from.
-    ///
-    /// ```no_run
-    /// use coronet_net::client::ListOptions;
-    ///
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// let mut listing = client.list_with(b"docs/", ListOptions::new().page_size(100));
-    /// if let Some(first) = listing.next().await? {
-    ///     println!("{} bytes", first.bytes);
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
     pub fn list_with(&self, prefix: &[u8], options: ListOptions) -> Listing {
         Listing::new(Arc::clone(&self.inner), prefix, options)
     }

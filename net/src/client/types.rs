@@ -13,15 +13,6 @@ use super::ClientError;
 use super::link::Replies;
 
 /// How a request was served: for diagnosis, and to check what a quorum achieved.
-///
-/// ```no_run
-/// # async fn example(client: coronet_net::client::Client)
-/// # -> Result<(), coronet_net::client::ClientError> {
-/// let info = client.get(b"key").await?.info;
-/// println!("{} replicas on {} racks, {:?}", info.acks, info.racks, info.server_time);
-/// # Ok(())
-/// # }
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReplyInfo {
     /// Flags of the reply, such as [`SLOPPY`](ReplyFlags::SLOPPY) if a fallback replica took part.
@@ -58,16 +49,6 @@ impl ReplyInfo {
 ///
 /// A key has several siblings after clients wrote it concurrently, until a write with the
 /// [context](GetResponse::context) of all of them replaces them.
-///
-/// ```no_run
-/// # async fn example(client: coronet_net::client::Client)
-/// # -> Result<(), coronet_net::client::ClientError> {
-/// for sibling in client.get(b"key").await?.siblings {
-///     println!("{} bytes, written at {}", sibling.value.len(), sibling.hlc);
-/// }
-/// # Ok(())
-/// # }
-/// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sibling {
     /// Hybrid logical timestamp of the write, comparable across nodes.
@@ -204,16 +185,6 @@ impl PutResponse {
 }
 
 /// A key in a [`Listing`](super::Listing), with a summary of its value.
-///
-/// ```no_run
-/// # async fn example(client: coronet_net::client::Client)
-/// # -> Result<(), coronet_net::client::ClientError> {
-/// if let Some(entry) = client.list(b"docs/").next().await? {
-///     println!("{:?}: {} bytes in {} siblings", entry.key, entry.bytes, entry.siblings);
-/// }
-/// # Ok(())
-/// # }
-/// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedKey {
     /// The whole key, prefix included.

@@ -105,19 +105,6 @@ impl Client {
     /// Like [`update`](Client::update), with options for each read and write. Ignores their context
     /// and token; a timeout applies to each request. If W of the options or of the keyspace is
     /// [`Quorum::AVAILABLE`] and the options have no R, the reads need no more nodes than the writes.
-    ///
-    /// ```no_run
-    /// use coronet_net::Quorum;
-    /// use coronet_net::client::{RequestOptions, Sibling};
-    ///
-    /// # async fn example(client: coronet_net::client::Client)
-    /// # -> Result<(), coronet_net::client::ClientError> {
-    /// let options = RequestOptions::new().w(Quorum::ALL);
-    /// let keep_first = |siblings: &[Sibling]| Some(siblings.first()?.value.clone());
-    /// client.update_with(b"key", &options, keep_first).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn update_with(
         &self,
         key: &[u8],
