@@ -295,7 +295,7 @@ impl<E: NodeEnv> Connections<E> {
             if reject_failed_login(conn, now) {
                 return self.table.mark_dirty(conn, id);
             }
-            let Some(timeout) = check_timeouts(&conn, self.context.limits(), now) else { return };
+            let Some(timeout) = check_timeouts(conn, self.context.limits(), now) else { return };
             count(&self.context.counters().connections_timed_out);
             if conn.end_front_end(timeout, self.context.env().wall_micros()) {
                 return self.table.mark_dirty(conn, id);
