@@ -4,7 +4,7 @@
     perf/model/on_disk.py COSTS.json [DIR] [--cluster NODESxDATA+CONTROL]... [--slice DIVISOR]
 
 COSTS.json is the output of `run.py`; DIR (target/release) has coronet and coronet-sim. All times are virtual, so
-the report does not depend on this machine. Takes about 10 minutes on two cores and 16 GiB of memory. To look for a
+the report does not depend on this machine. Takes about 20 minutes on two cores and 16 GiB of memory. To look for a
 cluster, try slices first: they have a part of its cores, keys and requests, and its whole disk.
 """
 

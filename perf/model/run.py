@@ -148,7 +148,7 @@ def main(costs, build):
     print("- All nodes and the generator share the CPUs of the machine.\n\n## Prices\n")
     formulas = [" + ".join(f"{price:.2f} {term}" for term, price in prices[target].items()) for target in TERMS]
     print_table(["per request", "model"], zip(UNITS.values(), formulas))
-    print(f"The prices are fitted on {len(fitted)} other loads than those below.\n")
+    print_runs("Fitted on", fitted, prices)
     print_runs("Checked on", checked, prices)
     print("## The simulator with these prices\n")
     print("Its cores have a CPU each, and its clients send each request alone, so its batches are smaller.\n")

@@ -4,7 +4,7 @@
     perf/peers/run.py [DIR] [--part disk|one|three]
 
 DIR (target/release) has coronetd and coronet. The peers are installed into target/peers by micromamba; Cassandra also
-needs mvn, Java 17 and 9 GiB of memory. Takes about 20 minutes. With --part it only prints. A failed request or a miss
+needs mvn, Java 17 and 9 GiB of memory. Takes 20 to 30 minutes. With --part it only prints. A failed request or a miss
 ends the run with exit code 1.
 
 Environment variables: ROUNDS (3), CACHE_MIB (6; `disk` has 20 times as much data), JIT_SECONDS (150; most additional
@@ -54,7 +54,8 @@ def main(build: Path, only: str | None) -> None:
     parts = [compare(build, ROUNDS) for compare in PARTS.values()]
     with record_output("peers", "Beside other stores", "perf/peers/run.py"):
         print_report(parts)
-    chart = draw_chart([comparison for part in parts for comparison in part.comparisons])
+    # An unsettled JIT would flatter Coronet.
+    chart = draw_chart([it for part in parts for it in part.comparisons if it.theirs.has_jit_settled])
     find_result("peers").with_suffix(".svg").write_text(chart)
 
 
