@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from html import escape
 
 CHART_WIDTH = 760
-LABEL_WIDTH = 250
-BAR_WIDTH = 340
+LABEL_WIDTH = 285
+BAR_WIDTH = 300
 BAR_HEIGHT = 16
 ROW_HEIGHT = 48
 HEAD_HEIGHT = 34
