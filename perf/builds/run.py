@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares builds under the loads of perf/peers and perf/cluster, and records a table.
+"""Compares builds under cached loads on one and three nodes, and records a table.
 
     perf/builds/run.py DIR DIR...      each DIR has a coronetd and a coronet that speaks its protocol
 

@@ -1,7 +1,7 @@
 //! Decides when tombstones alone justify a flush and a compaction of level 0.
 //!
 //! Tombstones are small: without further writes they fill neither a memtable nor level 0, so the
-//! deleted values would stay on disk and every scan would step over them (`perf/queue`).
+//! deleted values would stay on disk and every scan would step over them.
 
 use crate::Memtable;
 use crate::env::Env;
