@@ -10,6 +10,7 @@ mod status;
 mod time_offset;
 
 use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
 
 use anstream::eprintln;
 use clap::Subcommand;
@@ -115,6 +116,9 @@ async fn fetch_view(client: &Client) -> Result<RegionView, CliError> {
     Ok(RegionView::decode(&reply, None)?)
 }
 
+/// A new cluster serves a moment before its log has committed its cluster version.
+const FIRST_RAISE_TIMEOUT: Duration = Duration::from_secs(5);
+
 const RISKS: &str = "deleted keys return in all regions if one was filled from an old backup \
     without --from-region, starts on old copies of its data directories, or restores a node of a \
     keyspace with N = 1; start such nodes empty instead";
@@ -127,7 +131,12 @@ async fn add_region(
     can_merge: bool,
 ) -> Result<(), CliError> {
     let (client, home) = connect_region(addr).await?;
-    let (partner_client, partner) = connect_region(addresses).await?;
+    let (partner_client, mut partner) = connect_region(addresses).await?;
+    let deadline = Instant::now() + FIRST_RAISE_TIMEOUT;
+    while partner.cluster_version() < ClusterVersion::OLDEST && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        partner = fetch_view(&partner_client).await?;
+    }
     if partner.id() == home.id() {
         let text = format!("{addresses} is this cluster or a copy of it: name another cluster");
         return Err(CliError::usage(text));
@@ -151,8 +160,8 @@ async fn add_region(
     if partner.cluster_version() < ClusterVersion::OLDEST {
         let version = partner.cluster_version();
         return Err(CliError::usage(format!(
-            "{addresses} has cluster version {version}: upgrade it first, or try again if it \
-             has only just been founded"
+            "{addresses} has cluster version {version}: upgrade it first, and start more than \
+             half of its nodes"
         )));
     }
     home.check_partitions(&partner)?;
