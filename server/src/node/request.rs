@@ -24,7 +24,7 @@ pub struct Route {
     pub(crate) is_for_first_replica: bool,
     /// A replica could apply the mutation together with others.
     pub(crate) can_delegate: bool,
-    /// The client has not sent the request before. Set only for a coordinator.
+    /// The client has not sent the request before.
     pub(crate) is_first_attempt: bool,
 }
 

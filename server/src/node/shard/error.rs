@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 use std::io::ErrorKind;
+use std::time::Duration;
 
+use coronet_lsm::env::Nanos;
 use coronet_net::codec::ErrorReply;
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, ReplyHeader};
 use coronet_ring::ObjectError;
@@ -41,9 +43,22 @@ pub(super) struct RequestError {
     pub text: Cow<'static, str>,
 }
 
+/// A write that is too old after a shorter wait has come so, as from a client whose clock lags.
+const MIN_AGING_TIME: Duration = Duration::from_millis(500);
+
 impl RequestError {
+    /// Makes the error true of the whole request. A first attempt that is "too old" has only waited
+    /// in the cluster, as behind a stalled disk, and so is "busy".
+    pub(super) fn for_client(self, reply: &PendingReply, now: Nanos) -> Self {
+        let route = reply.to.route;
+        let has_aged_here = self.code == ErrorCode::TooOld
+            && route.is_first_attempt
+            && now.since(reply.to.arrived) >= MIN_AGING_TIME;
+        if has_aged_here { Self::overloaded() } else { self }.after_round(route.order)
+    }
+
     /// The error of a plain write whose round has come first, and has or may have applied it.
-    pub(super) fn after_round(self, order: Order) -> Self {
+    fn after_round(self, order: Order) -> Self {
         match order {
             Order::Agreed => Self::new(
                 ErrorCode::InDoubt,

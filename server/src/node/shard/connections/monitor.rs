@@ -126,7 +126,9 @@ impl<E: NodeEnv> Connections<E> {
         };
         let is_ordered = header.flags.contains(RequestFlags::LINEARIZABLE);
         let order = if is_ordered { Order::Requested } else { Order::Unordered };
-        let route = Route { protocol, order, is_explained, ..Route::default() };
+        let is_first_attempt = !header.flags.contains(RequestFlags::RETRY)
+            && !header.flags.contains(RequestFlags::GIVEN_TOKEN);
+        let route = Route { protocol, order, is_explained, is_first_attempt, ..Route::default() };
         (
             route,
             RequestTag {

@@ -16,16 +16,14 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::node::request::Order;
 use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_net::RequestFlags;
 use coronet_net::codec::Request;
-use coronet_net::{ErrorCode, RequestFlags};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::{CausalContext, Conflicts};
 use futures_util::future::{maybe_done, select};
 
 use super::Requests;
-use super::parsed_write::find_repetition;
 use super::router::{HashedKey, RoutedRequest};
 use crate::node::counters::count;
 use crate::node::shard::config::Limits;
@@ -43,8 +41,6 @@ const MAX_WAITING_BYTES: usize = 128 << 20;
 /// A running write is *overdue* after 1/8 of its timeout. It counts as stuck after this further
 /// time, or half of its timeout.
 const MAX_OVERDUE_TIME: Duration = Duration::from_secs(3);
-/// A write that is too old after a shorter wait has come so, as from a client whose clock lags.
-const MIN_AGING_TIME: Duration = Duration::from_millis(500);
 /// Writes from this size on go to the first replica before any collision. The reports and twins of a
 /// single one take seconds at 4 MB.
 const MIN_ORDERED_BYTES: usize = 1 << 20;
@@ -88,14 +84,6 @@ pub(super) fn measure_timeout(reply: &PendingReply) -> Duration {
 /// With less than a quarter of its time, a write would likely end in doubt.
 pub(super) fn has_waited_too_long(reply: &PendingReply, now: Nanos) -> bool {
     now.since(reply.to.arrived) >= measure_timeout(reply) * 3 / 4
-}
-
-/// Whether a write that is "too old" has only waited, and so is "busy". That of a conditional write
-/// can also mean that its result is lost.
-pub(super) fn has_aged_here(reply: &PendingReply, now: Nanos) -> bool {
-    reply.to.route.is_first_attempt
-        && reply.to.route.order != Order::Requested
-        && now.since(reply.to.arrived) >= MIN_AGING_TIME
 }
 
 impl<E: NodeEnv> Requests<E> {
@@ -288,7 +276,6 @@ impl<E: NodeEnv> Requests<E> {
             let routed = key.map(|key| RoutedRequest { request, keyspace, key });
             proxy.to.route.is_for_first_replica =
                 routed.is_some_and(|it| self.is_for_first_replica(&it, proxy));
-            proxy.to.route.is_first_attempt = find_repetition(request.header).is_none();
             self.route_request(request, keyspace, proxy, &mut output)
         });
         match state {
@@ -297,9 +284,7 @@ impl<E: NodeEnv> Requests<E> {
                 self.connections.complete_proxy(proxy, |out| out.extend(output))
             }
             Err(error) => {
-                let is_busy = error.code == ErrorCode::TooOld
-                    && has_aged_here(proxy, self.context.env().now());
-                let error = if is_busy { RequestError::overloaded() } else { error };
+                let error = error.for_client(proxy, self.context.env().now());
                 self.connections.complete_proxy(proxy, |out| proxy.write_error(&error, out))
             }
         }

@@ -36,7 +36,7 @@ impl<E: NodeEnv> Requests<E> {
         out: &mut Vec<u8>,
     ) -> ReplyState {
         let state = self.dispatch_request(request, reply, out).unwrap_or_else(|error| {
-            reply.write_error(&error.after_round(reply.to.route.order), out);
+            reply.write_error(&error.for_client(reply, request.now), out);
             ReplyState::Written
         });
         if state == ReplyState::Pending {

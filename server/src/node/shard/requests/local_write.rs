@@ -211,7 +211,11 @@ impl<E: NodeEnv> QueuedWrite<E> {
             Ok(stored) => self.apply(store, key, stored),
             Err(error) => Err(error.into()),
         };
-        applied.map_err(|error| self.connections.send_error(&self.reply, &error)).ok()
+        let refuse = |error: RequestError| {
+            let error = error.for_client(&self.reply, store.context().env().now());
+            self.connections.send_error(&self.reply, &error);
+        };
+        applied.map_err(refuse).ok()
     }
 
     /// Applies a queued write to `stored` and returns the new object.

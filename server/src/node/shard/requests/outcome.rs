@@ -11,7 +11,6 @@ use coronet_ring::rpc::{CoordinationError, ReplicaError, strip_note};
 use coronet_ring::{Hlc, PartitionId};
 
 use super::Requests;
-use super::backlog::has_aged_here;
 use super::read::{SHARED_CONN, write_reply};
 use super::verdict::{describe_failure, write_verdict};
 use crate::node::NodeEnv;
@@ -80,7 +79,7 @@ impl<E: NodeEnv> Requests<E> {
         let build_header =
             |status, acks: &AckSummary| client.reply.build_quorum_header(status, acks, now);
         let write_failure = |error: &RequestError, acks: &AckSummary, out: &mut Vec<u8>| {
-            let error = &error.clone().after_round(client.reply.to.route.order);
+            let error = &error.clone().for_client(&client.reply, now);
             write_error(out, &build_header(error.code.into(), acks), error);
         };
         let is_linearizable = client.reply.to.route.is_linearizable();
@@ -96,11 +95,6 @@ impl<E: NodeEnv> Requests<E> {
                 {
                     write_failure(&RequestError::damaged_verdict(), acks, out);
                 }
-            }
-            RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::TooOld))
-                if has_aged_here(&client.reply, now) =>
-            {
-                write_failure(&RequestError::overloaded(), &AckSummary::default(), out);
             }
             RequestOutcome::Failed(error) if is_linearizable => {
                 write_failure(

@@ -7,7 +7,6 @@ use coronet_net::codec::{ChangeFormat, Request};
 use coronet_net::{ErrorCode, FrameSource, ParseOutcome, RequestFrame};
 use coronet_ring::{Conflicts, PartitionId, Subpartition, key_hash};
 
-use super::parsed_write::find_repetition;
 use crate::node::counters::count;
 use crate::node::message::{
     ClientReply, ConsensusRequest, CoordinatedRequest, DataBatch, FastOperation, FastRequest,
@@ -249,10 +248,8 @@ impl DecodedRequest<'_> {
         hash: u64,
         reply: &PendingReply,
     ) -> ClientReply {
-        let mut reply = reply.clone();
-        reply.to.route.is_first_attempt = find_repetition(self.header).is_none();
         ClientReply {
-            reply,
+            reply: reply.clone(),
             keyspace: keyspace.id,
             hash,
             conflicts: resolve_conflict_policy(self.header, keyspace.conflicts),

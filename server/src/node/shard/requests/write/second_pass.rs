@@ -35,7 +35,8 @@ impl<E: NodeEnv> Job for ColdWrite<E> {
         let ColdWrite { writes, tree, engine_key, frame, mut reply, timeout } = self;
         select(pin!(tree.load(&engine_key)), pin!(writes.context.env().sleep(timeout))).await;
         if let Err(error) = tree.repeat_reads(|| writes.repeat_write(&frame, &mut reply)) {
-            writes.connections.send_error(&reply, &error.after_round(reply.to.route.order));
+            let now = writes.context.env().now();
+            writes.connections.send_error(&reply, &error.for_client(&reply, now));
         }
     }
 }
@@ -67,7 +68,8 @@ impl<E: NodeEnv> Writes<E> {
         reply.is_forwarded = false;
         reply.to.route.order = order;
         if let Err(error) = self.repeat_write(&client.prefix, &mut reply) {
-            self.connections.send_error(&reply, &error.after_round(order));
+            self.connections
+                .send_error(&reply, &error.for_client(&reply, self.context.env().now()));
         }
     }
 
