@@ -1,6 +1,11 @@
 //! Text that people write and read.
 
 use coronet_net::text::*;
+use coronet_ring::gossip::mask_secret::MaskSecret;
+use coronet_ring::key_hash;
+
+const MASK: KeyMask<'_> =
+    KeyMask { secret: MaskSecret { drawn_at: 1, bytes: [2; 16] }, keyspace: "default" };
 
 #[test]
 fn marks_utf16_and_line_ends_yield_the_same_lines() {
@@ -109,19 +114,23 @@ fn masked_key_keeps_a_quarter_of_its_bytes_up_to_eight_and_can_be_recognized() {
         ("a\"b\n and much more text", "a"),
         ("東京東京東京", ""),
     ] {
-        let name = KeyExcerpt::of(key.as_bytes()).format_name(false);
+        let name = KeyExcerpt::of(key.as_bytes()).format_name(MASK, false);
         assert_eq!(
             name.split_once('…').map(|(start, hash)| (start, hash.len())),
             Some((prefix, 16))
         );
         let masked = MaskedKey::parse(&name).unwrap();
         assert_eq!(masked.prefix, prefix);
-        assert!(masked.is_name_of(key.as_bytes()));
-        assert!(!masked.is_name_of(format!("{key}x").as_bytes()));
+        let hash = key_hash(key.as_bytes());
+        assert_eq!(masked.hash, MASK.apply(hash));
+        assert_ne!(masked.hash, MASK.apply(hash + 1));
+        assert_ne!(masked.hash, KeyMask { keyspace: "other", ..MASK }.apply(hash));
+        assert_ne!(masked.hash, KeyMask { secret: MaskSecret::default(), ..MASK }.apply(hash));
     }
     let key = KeyExcerpt::of(b"a \"long\" key");
-    assert_eq!(key.format_name(true), r#"a \"long\" key"#);
-    let cut = MaskedKey::parse(&KeyExcerpt { start: b"a \"l", ..key }.format_name(true)).unwrap();
-    assert!(cut.prefix == "a" && cut.is_name_of(key.start));
+    assert_eq!(key.format_name(MASK, true), r#"a \"long\" key"#);
+    let cut =
+        MaskedKey::parse(&KeyExcerpt { start: b"a \"l", ..key }.format_name(MASK, true)).unwrap();
+    assert!(cut.prefix == "a" && cut.hash == MASK.apply(key.hash));
     assert_eq!(MaskedKey::parse("sess:…12"), None);
 }

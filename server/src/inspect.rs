@@ -14,8 +14,8 @@ use coronet_ring::{Horizon, NodeId, Topology};
 
 use crate::data_dir::{CleanShutdown, FileError, FileErrorKind, Identity, identity};
 use crate::node::state_file::{
-    CLUSTER_VIEW, HEADER_BYTES, HORIZON, HORIZON_VERSION, TOPOLOGY_LOG, decode_horizon,
-    decode_log_owner, decode_stored_topology,
+    CLUSTER_VIEW, HEADER_BYTES, HORIZON, HORIZON_VERSION, MASK_SECRET, MASK_SECRET_VERSION,
+    TOPOLOGY_LOG, decode_horizon, decode_log_owner, decode_mask_secret, decode_stored_topology,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +30,8 @@ pub enum FileKind {
     TopologyLog,
     /// `horizon`: cycle of garbage collection and stable point.
     Horizon,
+    /// `mask_secret`: masks keys in logs and reports.
+    MaskSecret,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +43,10 @@ pub enum Content {
     /// Holds the id of the node that owns the log.
     TopologyLog(NodeId),
     Horizon(Horizon),
+    /// The secret is left out.
+    MaskSecret {
+        drawn_at: u64,
+    },
 }
 
 /// The file `cluster` with another view and the same pledge. [`FileKind::read`] must accept `file`.
@@ -53,12 +59,13 @@ pub fn replace_cluster_view(file: &[u8], view: Snapshot) -> Vec<u8> {
 }
 
 impl FileKind {
-    pub const ALL: [FileKind; 5] = [
+    pub const ALL: [FileKind; 6] = [
         FileKind::Identity,
         FileKind::CleanShutdown,
         FileKind::ClusterView,
         FileKind::TopologyLog,
         FileKind::Horizon,
+        FileKind::MaskSecret,
     ];
 
     /// File name in a data directory.
@@ -69,6 +76,7 @@ impl FileKind {
             FileKind::ClusterView => CLUSTER_VIEW.name,
             FileKind::TopologyLog => TOPOLOGY_LOG.name,
             FileKind::Horizon => HORIZON.name,
+            FileKind::MaskSecret => MASK_SECRET.name,
         }
     }
 
@@ -80,6 +88,7 @@ impl FileKind {
             FileKind::ClusterView => "cluster state",
             FileKind::TopologyLog => "topology log",
             FileKind::Horizon => "horizon of garbage collection",
+            FileKind::MaskSecret => "secret that masks keys",
         }
     }
 
@@ -91,6 +100,7 @@ impl FileKind {
             FileKind::ClusterView => codec::STORED_VERSION.into(),
             FileKind::TopologyLog => STATE_VERSION.into(),
             FileKind::Horizon => HORIZON_VERSION.into(),
+            FileKind::MaskSecret => MASK_SECRET_VERSION.into(),
         }
     }
 
@@ -120,6 +130,7 @@ impl FileKind {
             FileKind::ClusterView => CLUSTER_VIEW.magic,
             FileKind::TopologyLog => TOPOLOGY_LOG.magic,
             FileKind::Horizon => HORIZON.magic,
+            FileKind::MaskSecret => MASK_SECRET.magic,
         }
     }
 
@@ -134,6 +145,9 @@ impl FileKind {
             FileKind::ClusterView => decode_cluster_view(CLUSTER_VIEW.decode_content(bytes)?),
             FileKind::Horizon => {
                 decode_horizon(HORIZON.decode_content(bytes)?).map(Content::Horizon)
+            }
+            FileKind::MaskSecret => {
+                decode_mask_secret(bytes).map(|it| Content::MaskSecret { drawn_at: it.drawn_at })
             }
             FileKind::TopologyLog => {
                 decode_log_owner(TOPOLOGY_LOG.decode_content(bytes)?).map(Content::TopologyLog)

@@ -325,10 +325,17 @@ impl<E: Env> Engine<E> {
     pub fn check_writable(&self) -> Result<()> {
         let has_full_tree = || self.inner.all_trees().iter().any(|tree| tree.is_disk_full());
         match self.inner.wal.admit_batch(0, false) {
+            Err(failure @ Error::WalFailed(_)) => Err(failure),
             _ if self.inner.alerts.disk_full.confirm(has_full_tree) => Err(Error::DiskFull),
             Err(Error::Busy { .. }) => Ok(()),
             admitted => admitted,
         }
+    }
+
+    /// A number for the oldest write or sync of the WAL that the disk has not completed. It stays the
+    /// same while the disk hangs.
+    pub fn find_running_wal_io(&self) -> Option<u64> {
+        self.inner.wal.find_running_io()
     }
 
     /// The wall clock by which entries expire, in microseconds since the Unix epoch. Ignores a jump

@@ -275,6 +275,10 @@ impl<E: Env> Wal<E> {
         }
     }
 
+    pub fn find_running_io(&self) -> Option<u64> {
+        self.inner.io.find_oldest()
+    }
+
     /// A failure that was not reported to the operator yet.
     pub fn take_incident(&self) -> Option<String> {
         self.state_mut().incident.take()

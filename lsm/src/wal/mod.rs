@@ -31,6 +31,7 @@ pub(crate) mod format;
 mod handle;
 mod pin;
 mod replay;
+mod running_io;
 mod segments;
 mod spares;
 mod state;

@@ -3,6 +3,7 @@
 use super::format::BATCH_HEADER_BYTES;
 use super::pin::{ActiveExtent, Pins};
 use super::replay::RecoveredWal;
+use super::running_io::RunningIo;
 use super::segments::{SealedSegment, Segment, TARGET_SPARE_SEGMENTS};
 use super::syncer::SyncState;
 use crate::env::{AlignedBuf, Env, Nanos, PAGE_BYTES};
@@ -119,6 +120,7 @@ pub(super) struct WalInner<E: Env> {
     /// Highest sequence number whose sync a caller has requested.
     pub sync_requested: Cell<Seq>,
     pub sync: SyncState<E::File>,
+    pub io: RunningIo,
     /// Counts the running tasks that change files: the writer and [`WalInner::prepare_spares`].
     pub running_tasks: Cell<usize>,
     /// Fills new segments; at most 1 MiB.
@@ -166,6 +168,7 @@ impl<E: Env> WalInner<E> {
             synced: Cell::new(last),
             sync_requested: Cell::new(last),
             sync: SyncState::default(),
+            io: RunningIo::default(),
             zeros: Cell::default(),
             running_tasks: Cell::new(2),
             wake: Signal::default(),
@@ -228,6 +231,12 @@ impl<E: Env> WalInner<E> {
         let mut state = self.state.borrow_mut();
         if !matches!(state.phase, Phase::Failed(_)) {
             state.phase = Phase::Failed(cause.to_wal_failure());
+            if !matches!(cause, Error::Closed) {
+                state.incident = Some(format!(
+                    "the WAL has failed ({cause}); the node stores nothing more; check the disk, \
+                     then restart the node"
+                ));
+            }
         }
         let Phase::Failed(error) = state.phase.clone() else { return };
         let groups = std::mem::take(&mut state.full_groups);

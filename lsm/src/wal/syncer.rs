@@ -166,7 +166,9 @@ impl<E: Env> WalInner<E> {
         let Some(target) = self.sync.target.take() else { return Ok(()) };
         self.sync.dirty_since.set(None);
         self.sync.running.set(Some(target.last));
+        self.io.start_sync();
         let synced = target.file.sync().await;
+        self.io.end_sync();
         self.sync.running.set(None);
         synced.map_err(|error| Error::io("sync", &target.path, &error))?;
         if self.check_failure().is_ok() {

@@ -246,10 +246,12 @@ async fn write_pages<E: Env>(
     is_synced: bool,
 ) -> Result<AlignedBuf> {
     loop {
+        inner.io.start_write();
         let (written, returned) = match is_synced {
             true => segment.file.write_synced_at(offset, buf).await,
             false => segment.file.write_at(offset, buf).await,
         };
+        inner.io.end_write();
         let Err(cause) = written else { return Ok(returned) };
         let op = if is_synced { "write and sync" } else { "write" };
         let error = Error::io(op, &segment.path, &cause);

@@ -2,7 +2,8 @@
 
 use coronet_ring::bytes::Reader;
 
-use super::{DecodeError, expect_end, read_u16_bytes, write_u16_bytes};
+use super::{DecodeError, KeyList, expect_end, read_u16_bytes, write_u16_bytes};
+use crate::Limits;
 
 const ACTION_SCRUB_RATE: u8 = 1;
 const ACTION_SCRUB_NOW: u8 = 2;
@@ -13,6 +14,7 @@ const ACTION_LIST_CHECKPOINTS: u8 = 6;
 const ACTION_REMOVE_CHECKPOINT: u8 = 7;
 const ACTION_SET: u8 = 8;
 const ACTION_COMPACT: u8 = 9;
+const ACTION_FIND_MASKED: u8 = 10;
 
 pub const MAX_CHECKPOINT_NAME_BYTES: usize = 64;
 
@@ -49,6 +51,9 @@ pub enum AdminRequest<'a> {
     Set { name: &'a str, value: &'a str },
     /// Reports on the rewrite of a keyspace, after starting one if asked.
     Compact { keyspace: &'a str, is_for_all_nodes: bool, starts: bool },
+    /// Returns the `position` of the key among `keys` whose [masked name](crate::text::MaskedKey)
+    /// has `hash`, if there is one.
+    FindMasked { keyspace: &'a str, hash: u64, keys: KeyList<'a> },
 }
 
 impl<'a> AdminRequest<'a> {
@@ -81,6 +86,13 @@ impl<'a> AdminRequest<'a> {
                 keyspace: read_text(&mut reader, "keyspace")?,
                 starts: read_flag(&mut reader, "start")?,
             },
+            ACTION_FIND_MASKED => {
+                let keyspace = read_text(&mut reader, "keyspace")?;
+                let hash = reader.u64().ok_or(DecodeError::Truncated("hash"))?;
+                // The keys are only hashed, so the limit of the frame is enough.
+                let keys = KeyList::decode(reader.rest(), &Limits::new(u32::MAX, 0))?;
+                return Ok(AdminRequest::FindMasked { keyspace, hash, keys });
+            }
             _ => return Err(DecodeError::OutOfBounds("action")),
         };
         expect_end(&reader)?;
@@ -118,6 +130,12 @@ impl<'a> AdminRequest<'a> {
                 body.extend([ACTION_COMPACT, u8::from(*is_for_all_nodes)]);
                 write_u16_bytes(body, |body| body.extend_from_slice(keyspace.as_bytes()));
                 body.push(u8::from(*starts));
+            }
+            AdminRequest::FindMasked { keyspace, hash, keys } => {
+                body.push(ACTION_FIND_MASKED);
+                write_u16_bytes(body, |body| body.extend_from_slice(keyspace.as_bytes()));
+                body.extend_from_slice(&hash.to_le_bytes());
+                keys.write(body);
             }
         }
     }
@@ -160,7 +178,10 @@ mod tests {
 
     #[test]
     fn actions_round_trip_and_other_bodies_are_refused() {
+        let mut keys = crate::codec::KeyListBuf::new();
+        assert!(keys.push(b"a") && keys.push(b"bc"));
         let actions = [
+            AdminRequest::FindMasked { keyspace: "carts", hash: 7, keys: keys.as_list() },
             AdminRequest::ScrubRate(10 << 20),
             AdminRequest::ScrubNow,
             AdminRequest::AcceptLoss,
@@ -182,7 +203,7 @@ mod tests {
             body.push(0);
             assert!(AdminRequest::decode(&body).is_err());
         }
-        assert_eq!(AdminRequest::decode(&[10]), Err(DecodeError::OutOfBounds("action")));
+        assert_eq!(AdminRequest::decode(&[255]), Err(DecodeError::OutOfBounds("action")));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Names keys in reports and logs. A key may be a session token, so only who may list it sees it.
 
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::key_hash;
 
 use super::{escape_bytes, escape_start};
@@ -7,6 +8,23 @@ use super::{escape_bytes, escape_start};
 /// A masked key keeps at most 1/4 of its bytes, and at most 8.
 const MAX_PREFIX_BYTES: usize = 8;
 const HASH_DIGITS: usize = 16;
+
+/// Hashes the keys of one keyspace, so that nobody without the secret can confirm a guess.
+#[derive(Debug, Clone, Copy)]
+pub struct KeyMask<'a> {
+    pub secret: MaskSecret,
+    /// Part of the hash, because a node confirms guesses for whoever may list this keyspace.
+    pub keyspace: &'a str,
+}
+
+impl KeyMask<'_> {
+    /// `hash`: the [`key_hash`] of the key.
+    pub fn apply(&self, hash: u64) -> u64 {
+        let input = [&self.secret.bytes[..], &hash.to_le_bytes(), self.keyspace.as_bytes()];
+        let [a, b, c, d, e, f, g, h, ..] = sha1_smol::Sha1::from(input.concat()).digest().bytes();
+        u64::from_be_bytes([a, b, c, d, e, f, g, h])
+    }
+}
 
 /// What a node remembers of a key.
 #[derive(Debug, Clone, Copy)]
@@ -25,23 +43,17 @@ impl<'a> KeyExcerpt<'a> {
 
     /// The key for a reader who may list it; otherwise a short prefix, `…` and a hash. A key that
     /// was cut ends with the same hash.
-    pub fn format_name(&self, can_list: bool) -> String {
+    pub fn format_name(&self, mask: KeyMask<'_>, can_list: bool) -> String {
+        let hash = format!("{:0HASH_DIGITS$x}", mask.apply(self.hash));
         match (can_list || self.len == 0, self.start.len() == self.len) {
             (true, true) => escape_bytes(self.start),
-            (true, false) => escape_start(self.start) + &self.format_hash(),
+            (true, false) => escape_start(self.start) + &hash,
             (false, _) => {
                 let plain = self.start.iter().take_while(|byte| is_plain(**byte));
                 let prefix = plain.take((self.len / 4).min(MAX_PREFIX_BYTES));
-                String::from_iter(prefix.map(|byte| char::from(*byte))) + "…" + &self.format_hash()
+                String::from_iter(prefix.map(|byte| char::from(*byte))) + "…" + &hash
             }
         }
-    }
-
-    /// `key_hash` itself can be inverted for short keys.
-    fn format_hash(&self) -> String {
-        let mut digits = sha1_smol::Sha1::from(self.hash.to_le_bytes()).digest().to_string();
-        digits.truncate(HASH_DIGITS);
-        digits
     }
 }
 
@@ -50,7 +62,8 @@ impl<'a> KeyExcerpt<'a> {
 pub struct MaskedKey {
     /// The key begins with it.
     pub prefix: String,
-    hash: String,
+    /// The result of [`KeyMask::apply`].
+    pub hash: u64,
 }
 
 impl MaskedKey {
@@ -59,11 +72,7 @@ impl MaskedKey {
         let (start, hash) = name.rsplit_once('…').unwrap_or(("", name));
         let prefix = start.bytes().take_while(|byte| is_plain(*byte)).map(char::from).collect();
         let is_hash = hash.len() == HASH_DIGITS && hash.bytes().all(|it| it.is_ascii_hexdigit());
-        is_hash.then(|| MaskedKey { prefix, hash: hash.to_ascii_lowercase() })
-    }
-
-    pub fn is_name_of(&self, key: &[u8]) -> bool {
-        KeyExcerpt::of(key).format_hash() == self.hash
+        Some(MaskedKey { prefix, hash: u64::from_str_radix(hash, 16).ok().filter(|_| is_hash)? })
     }
 }
 

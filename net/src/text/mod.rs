@@ -16,7 +16,7 @@ pub use escape::{
     decode_percent, escape_bytes, escape_controls, escape_html, escape_start, has_controls,
 };
 pub use figures::format_count;
-pub use key::{KeyExcerpt, MaskedKey};
+pub use key::{KeyExcerpt, KeyMask, MaskedKey};
 pub use size::{format_bytes, format_size_setting, parse_size};
 pub use time::{
     format_duration, format_millis_setting, parse_duration, parse_lifetime, parse_seconds,

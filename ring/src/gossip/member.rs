@@ -22,7 +22,7 @@ pub enum MemberStatus {
     Leaving = 3,
     /// The node was removed. Its entry stays, so that an old one cannot bring the node back.
     Left = 4,
-    /// A data core makes no progress; the other nodes treat the node as unreachable.
+    /// A core makes no progress or cannot store; the other nodes treat the node as unreachable.
     Stuck = 5,
 }
 

@@ -33,6 +33,7 @@ pub mod detector;
 pub mod exchange;
 pub mod identity;
 pub mod liveness;
+pub mod mask_secret;
 pub mod member;
 pub mod message;
 pub mod runs;

@@ -180,7 +180,7 @@ impl Gossip {
         self.update_missing_nodes();
     }
 
-    /// Publishes whether a data core of this node is stuck. Returns whether the status changed.
+    /// Publishes whether this node is [stuck](MemberStatus::Stuck). Returns whether the status changed.
     pub fn publish_stuck_status(&mut self, is_stuck: bool) -> bool {
         let is_news = self.is_stuck(self.me) != is_stuck;
         if is_news {

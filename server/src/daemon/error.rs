@@ -82,6 +82,8 @@ pub enum DaemonError {
     Runtime(#[from] RtError),
     #[error("cannot install signal handlers: {0}; check `ulimit -n` and the seccomp profile")]
     Signals(std::io::Error),
+    #[error("cannot start the thread that watches the disk: {0}; check `ulimit -u`")]
+    DiskProbe(std::io::Error),
 }
 
 impl DaemonError {
@@ -107,7 +109,10 @@ impl DaemonError {
             DaemonError::Engine { .. } => 66,
             DaemonError::Close { .. } => 67,
             DaemonError::TemporaryDir(_) => 68,
-            DaemonError::Runtime(_) | DaemonError::Signals(_) | DaemonError::Node { .. } => 69,
+            DaemonError::Runtime(_)
+            | DaemonError::Signals(_)
+            | DaemonError::DiskProbe(_)
+            | DaemonError::Node { .. } => 69,
             DaemonError::NodeFailed { code, .. } => code.unwrap_or(69),
             DaemonError::Start(error) => error.exit_code(),
         }

@@ -19,6 +19,7 @@ mod huge_blocks;
 mod join;
 mod local_memory;
 mod logins;
+mod mask_secret;
 mod prefault;
 mod requirements;
 mod resident;

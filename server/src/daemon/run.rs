@@ -23,6 +23,7 @@ use signal_hook::iterator::Signals;
 use super::drain::Drain;
 use super::handler::CoreHandler;
 use super::join::{self, JoinedView};
+use super::mask_secret::{draw_mask_secret, read_mask_secret};
 use super::security::Security;
 use super::service_manager::ServiceManager;
 use super::signals::{HANDLED_SIGNALS, handle_signals};
@@ -63,6 +64,7 @@ struct NodeSetup {
     settings: Config,
     data: DataDir,
     shard: ShardConfig,
+    is_mask_secret_stored: bool,
     /// CPU of each core. Control cores come last if they have their own.
     cpus: Vec<usize>,
     data_cores: u16,
@@ -118,6 +120,7 @@ pub(super) fn run_node(
         .collect();
     let resp_port = front_ends.iter().find(|(protocol, _)| *protocol == FrontEndProtocol::Resp);
     let node = data.identity().node_id;
+    let stored_secret = read_mask_secret(&dir);
     let (ready_tx, ready_rx) = mpsc::channel();
     let setup = Arc::new(NodeSetup {
         settings: config.clone(),
@@ -126,7 +129,11 @@ pub(super) fn run_node(
             .map(|(_, it)| Arc::new(resp::build_first_view(config, node, *it, client_address))),
         drain: Arc::new(Drain::new(config, cpus.len())),
         cluster: build_cluster_config(config, &data, &dir, client_address, stored_cluster)?,
-        shard: build_shard_config(config, &data, converted, client_address.port()),
+        shard: ShardConfig {
+            mask_secret: stored_secret.unwrap_or_else(draw_mask_secret),
+            ..build_shard_config(config, &data, converted, client_address.port())
+        },
+        is_mask_secret_stored: stored_secret.is_some(),
         data,
         cpus,
         data_cores,
@@ -364,6 +371,8 @@ fn run_cores(
     ready_rx: &mpsc::Receiver<()>,
     on_ready: impl FnOnce(),
 ) -> Result<(), DaemonError> {
+    let probe = rt::disk_probe::start_disk_probe(&setup.cluster.data_dir, &setup.cpus);
+    probe.map_err(DaemonError::DiskProbe)?;
     let signals = Signals::new(HANDLED_SIGNALS).map_err(DaemonError::Signals)?;
     let handle = signals.handle();
     let on_core = Arc::clone(setup);
@@ -472,6 +481,7 @@ fn build_control(
     let cluster = Cluster::new(env.clone(), setup.cluster.clone(), map);
     let cluster = cluster.map_err(DaemonError::Cluster)?;
     cluster.set_context_key(setup.shard.context_secret);
+    cluster.share_mask_secret(setup.shard.mask_secret, setup.is_mask_secret_stored);
     let primary = Control::new(env.clone(), setup.data_cores, cluster);
     setup
         .resp_view

@@ -1,19 +1,23 @@
 //! What signals do to a running node.
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 
 use super::drain::Drain;
 use super::service_manager::ServiceManager;
 use crate::rt::{Stopper, flush_log, log_line, reopen_log};
 
-pub(super) const HANDLED_SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGHUP];
+pub(super) const HANDLED_SIGNALS: [i32; 4] = [SIGTERM, SIGINT, SIGHUP, SIGXFSZ];
 
 /// The first SIGTERM or SIGINT stops the cores, SIGTERM after the drain; the second ends the
 /// process. SIGHUP reopens the log file.
 pub(super) fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Drain) {
     let mut stopping = false;
     for signal in &mut signals {
+        // The write that has exceeded `ulimit -f` fails, and its error names the file.
+        if signal == SIGXFSZ {
+            continue;
+        }
         if signal == SIGHUP {
             reopen_log();
             log_line("coronetd: received SIGHUP; still running; to stop, send SIGTERM");

@@ -96,6 +96,11 @@ pub trait NodeEnv: Env {
         None
     }
 
+    /// A number for the shell's own write to the disk, while that has not succeeded.
+    fn find_running_disk_probe(&self) -> Option<u64> {
+        None
+    }
+
     /// The hardware, if the shell knows it.
     fn machine(&self) -> Option<MachineStatus> {
         None

@@ -43,6 +43,8 @@ pub struct PlacementView {
     pub is_overloaded: bool,
     /// The other nodes refuse this one, so its copies get no more writes.
     pub is_rejected: bool,
+    /// This node has told the others that it is stuck or cannot store, with the same effect.
+    pub is_down: bool,
     /// This is the first placement, and another node has brought data that this one lacks.
     pub is_unfilled: bool,
 }
@@ -295,6 +297,12 @@ impl ReplicaSets {
             return Some(
                 "the cluster refuses this node as a copy, as removed or as foreign: use another node, \
                  and see the log of this one",
+            );
+        }
+        if self.view.is_down {
+            return Some(
+                "this node cannot store, or has a stuck core: use another node, and see the log of \
+                 this one",
             );
         }
         let is_stale = self.topology().is_some_and(|known| known.is_stale(self.me));

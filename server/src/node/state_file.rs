@@ -5,6 +5,7 @@ use std::path::Path;
 
 use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use coronet_ring::bytes::Reader;
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::gossip::snapshot::Snapshot;
 use coronet_ring::topology::log::{STATE_VERSION, decode_state_owner};
 use coronet_ring::{Horizon, NodeId, Topology};
@@ -44,16 +45,40 @@ pub(crate) fn encode_horizon(horizon: Horizon) -> Vec<u8> {
 }
 
 pub(crate) fn decode_horizon(content: &[u8]) -> Result<Horizon, FileError> {
-    let horizon = match content.split_first() {
-        Some((&HORIZON_VERSION, rest)) => Horizon::read(&mut Reader::new(rest)),
+    decode_versioned(content, HORIZON_VERSION, Horizon::read)
+}
+
+/// The secret that masks keys in logs and reports.
+pub(crate) const MASK_SECRET: StateFile =
+    StateFile { name: "mask_secret", magic: b"CORONETS", description: "a file with a secret" };
+
+pub(crate) const MASK_SECRET_VERSION: u8 = 1;
+
+pub(crate) fn encode_mask_secret(secret: MaskSecret) -> Vec<u8> {
+    let mut content = vec![MASK_SECRET_VERSION];
+    secret.write(&mut content);
+    content
+}
+
+pub(crate) fn decode_mask_secret(file: &[u8]) -> Result<MaskSecret, FileError> {
+    decode_versioned(MASK_SECRET.decode_content(file)?, MASK_SECRET_VERSION, MaskSecret::read)
+}
+
+/// The content begins with its version.
+fn decode_versioned<T>(
+    content: &[u8],
+    version: u8,
+    read: impl FnOnce(&mut Reader<'_>) -> Option<T>,
+) -> Result<T, FileError> {
+    let decoded = match content.split_first() {
+        Some((&found, rest)) if found == version => read(&mut Reader::new(rest)),
         Some((&found, _)) => {
-            let supported = HORIZON_VERSION.into();
-            let kind = FileErrorKind::Version { found: found.into(), supported };
+            let kind = FileErrorKind::Version { found: found.into(), supported: version.into() };
             return Err(FileError::new(HEADER_BYTES, kind));
         }
         None => None,
     };
-    horizon.ok_or_else(|| FileError::new(HEADER_BYTES + content.len(), FileErrorKind::CutOff))
+    decoded.ok_or_else(|| FileError::new(HEADER_BYTES + content.len(), FileErrorKind::CutOff))
 }
 
 pub(crate) fn decode_stored_topology(view: &Snapshot) -> Result<Option<Topology>, FileError> {
@@ -195,5 +220,8 @@ mod tests {
         }
         let horizon = Horizon { cycle: coronet_ring::Cycle(2), stable_point: coronet_ring::Hlc(3) };
         assert_eq!(decode_horizon(&pin_bytes("horizon", &encode_horizon(horizon))), Ok(horizon));
+        let secret = MaskSecret { drawn_at: 2, bytes: [3; 16] };
+        let page = pin_bytes("file.mask_secret", &MASK_SECRET.encode(&encode_mask_secret(secret)));
+        assert_eq!(decode_mask_secret(&page), Ok(secret));
     }
 }

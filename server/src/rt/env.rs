@@ -255,6 +255,10 @@ impl NodeEnv for RtEnv {
         super::preflight::read_free_bytes(dir).ok()
     }
 
+    fn find_running_disk_probe(&self) -> Option<u64> {
+        super::disk_probe::find_running_probe()
+    }
+
     fn machine(&self) -> Option<MachineStatus> {
         super::inventory::get_inventory()
     }

@@ -50,6 +50,7 @@ mod connection;
 mod coop;
 mod core;
 mod dial;
+pub(crate) mod disk_probe;
 mod driver;
 mod driver_waker;
 mod env;

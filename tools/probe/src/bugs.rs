@@ -90,6 +90,8 @@ crate::named_enum! {
         OwnClockTrusted = "own-clock-trusted",
         /// The status of a node omits that its disk is full.
         FullDiskUnreported = "full-disk-unreported",
+        /// A node whose WAL has failed, or whose disk hangs, still counts as a member that serves.
+        BrokenNodeCounts = "broken-node-counts",
         /// A key refuses writes once it has 256 actors.
         KeyWearsOut = "key-wears-out",
         /// Values do not expire.

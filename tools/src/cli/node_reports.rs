@@ -16,6 +16,8 @@ use crate::common::exit::{CliError, Exit};
 
 /// A node with a stuck core replies after 2 s.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Most nodes that are down do not reply.
+const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_CONCURRENT_REPORTS: usize = 32;
 
 /// Members of a node's status.
@@ -68,7 +70,11 @@ async fn assess_node(contact: &Client, node: &TopologyNode, topology: &Topology)
         return NodeReport::from_concern("down", &text);
     }
     if !node.alive {
-        return NodeReport::from_concern("down", "the node is down; start, replace or remove it");
+        let text = match tokio::time::timeout(CAUSE_TIMEOUT, fetch_cause(node)).await {
+            Ok(Some(cause)) => format!("the node is down for the others, and says: {cause}"),
+            _ => "the node is down; start, replace or remove it".to_owned(),
+        };
+        return NodeReport::from_concern("down", &text);
     }
     let cause = match tokio::time::timeout(REPORT_TIMEOUT, fetch_report(contact, node)).await {
         Ok(Ok(report)) => return report,
@@ -79,6 +85,13 @@ async fn assess_node(contact: &Client, node: &TopologyNode, topology: &Topology)
         Err(_) => format!("no reply in {REPORT_TIMEOUT:?}; check its load and the network"),
     };
     NodeReport::from_concern("unknown", &format!("cannot read the status of the node: {cause}"))
+}
+
+/// Why a node that is down is not ready, if its process still runs.
+async fn fetch_cause(node: &TopologyNode) -> Option<String> {
+    let client = connect_pinned(&node.address).await.ok()?;
+    let readiness = client.readiness().await.ok()?;
+    (client.layout().node_id() == node.id && readiness != HEALTHY).then_some(readiness)
 }
 
 async fn fetch_report(contact: &Client, node: &TopologyNode) -> Result<NodeReport, CliError> {

@@ -27,6 +27,7 @@ const CLUSTER: ImportTable = &[
     ("config", &[]),
     ("peers", &[]),
     ("coordination", &["peers"]),
+    ("shared_secret", &["peers"]),
     ("membership", &["peers", "coordination"]),
     ("schema", &["peers", "coordination", "membership"]),
     ("repair", &["peers", "coordination", "membership"]),

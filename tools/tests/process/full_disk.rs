@@ -2,68 +2,17 @@
 //! writes resume when space is freed. The data directory is on a small ext4 image on a loop device;
 //! mounting it needs root, otherwise the test fails in CI and is skipped elsewhere.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use crate::loop_disk::{DISK_BYTES, Disk, run_command};
 use crate::support::{Random, Server, build_command, expect_success, run_coronet};
 use crate::verify_journal;
 
-const DISK_BYTES: u64 = 768 << 20;
 /// Size of a file that is deleted to free space.
 const BALLAST_BYTES: u64 = 384 << 20;
-
-/// A mounted image; dropping it unmounts and removes it.
-struct Disk {
-    dir: tempfile::TempDir,
-}
-
-impl Disk {
-    /// The error is the reason for skipping the test.
-    fn mount() -> Result<Disk, String> {
-        if !rustix::process::geteuid().is_root() {
-            return Err("mounting a loop device needs root: run the test as root".into());
-        }
-        let dir = tempfile::tempdir().map_err(|e| e.to_string())?;
-        let image = dir.path().join("image");
-        let file = File::create(&image).map_err(|e| e.to_string())?;
-        file.set_len(DISK_BYTES).map_err(|e| e.to_string())?;
-        let mount_point = dir.path().join("mnt");
-        fs::create_dir(&mount_point).map_err(|e| e.to_string())?;
-        run_command(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image))?;
-        run_command(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&mount_point))?;
-        Ok(Disk { dir })
-    }
-
-    fn path(&self) -> PathBuf {
-        self.dir.path().join("mnt")
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        // The kernel closes the files of a killed server late, so retry for up to 5 s.
-        for _ in 0..100 {
-            if run_command(Command::new("umount").arg(self.path())).is_ok() {
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        eprintln!(
-            "cannot unmount {} after 5 s; its loop device stays in use; run umount on it",
-            self.path().display()
-        );
-    }
-}
-
-fn run_command(command: &mut Command) -> Result<(), String> {
-    let output = command.output().map_err(|e| format!("{command:?}: {e}"))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()))
-}
 
 fn load_tree(server: &Server, tree: &Path, prefix: &str, journal: &Path) -> Output {
     let arguments = ["load", "--quiet", "--in-flight", "8", "--prefix", prefix, "--acked"];

@@ -175,7 +175,7 @@ fn keys_and_keyspaces_are_shown_by_name() {
     let run = |line| run_line(&server.addr, line);
     run("keyspace create carts");
     let put = format!("--keyspace carts put Zoë/東京\x1b {:05000}", 0);
-    let masked = coronet_net::text::KeyExcerpt::of("Zoë/東京\x1b".as_bytes()).format_name(false);
+    let masked = crate::support::mask_key(scratch.path(), "carts", "Zoë/東京\x1b");
     wait_until("top and the log name the key", || {
         run(&put);
         run("top").contains(r"Zoë/東京\x1b")

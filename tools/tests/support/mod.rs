@@ -9,6 +9,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use coronet_net::text::{KeyExcerpt, KeyMask};
+use coronet_ring::bytes::Reader;
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use tempfile::NamedTempFile;
 
 /// Longest wait for a server to start or stop; 60 s allow for a host that runs other tests.
@@ -257,6 +260,17 @@ impl Server {
 /// In a `stat` file of `/proc`, the state follows the thread's name in parentheses.
 fn is_thread_stopped(stat: &str) -> bool {
     stat.rsplit(')').next().is_some_and(|fields| fields.starts_with(" T"))
+}
+
+/// The name of a key in the log of the node that runs on `data_dir`.
+pub fn mask_key(data_dir: &Path, keyspace: &str, key: &str) -> String {
+    let path = data_dir.join("mask_secret");
+    let file = (0..900).find_map(|_| {
+        fs::read(&path).inspect_err(|_| std::thread::sleep(Duration::from_millis(100))).ok()
+    });
+    // The header of the file and the version precede the secret.
+    let secret = MaskSecret::read(&mut Reader::new(&file.unwrap()[17..])).unwrap();
+    KeyExcerpt::of(key.as_bytes()).format_name(KeyMask { secret, keyspace }, false)
 }
 
 /// Returns distinct loopback addresses that are unused at the moment. Their ports lie below those

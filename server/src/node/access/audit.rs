@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use coronet_net::codec::{
     AdminRequest, CheckpointAction, ClusterRequest, KeyspaceAction, Request, TraceAction,
 };
-use coronet_net::text::KeyExcerpt;
+use coronet_net::text::{KeyExcerpt, KeyMask};
 use coronet_ring::topology::log::RefoundRequest;
 use coronet_ring::topology::{ClusterVersion, Command};
 
@@ -54,7 +54,10 @@ pub fn format_audit_line(
 /// Whether a request is logged although it is permitted.
 pub fn is_audited(request: &Request<'_>) -> bool {
     match request {
-        Request::Admin(request) => !matches!(request, AdminRequest::Compact { starts: false, .. }),
+        Request::Admin(request) => !matches!(
+            request,
+            AdminRequest::Compact { starts: false, .. } | AdminRequest::FindMasked { .. }
+        ),
         Request::Checkpoint(request) => {
             matches!(request.action, CheckpointAction::List { .. })
         }
@@ -78,14 +81,17 @@ pub fn is_audited(request: &Request<'_>) -> bool {
     }
 }
 
-pub fn describe_request(keyspace: &str, request: &Request<'_>) -> String {
-    let op = request.op();
+pub fn describe_request(mask: KeyMask<'_>, request: &Request<'_>) -> String {
+    let (op, keyspace) = (request.op(), mask.keyspace);
     let describe_key = |key: &[u8]| {
-        format!("{op} {} in keyspace {keyspace}", KeyExcerpt::of(key).format_name(false))
+        format!("{op} {} in keyspace {keyspace}", KeyExcerpt::of(key).format_name(mask, false))
     };
     match request {
         // The value may be a secret.
         Request::Admin(AdminRequest::Set { name, .. }) => format!("{op} Set {name}"),
+        Request::Admin(AdminRequest::FindMasked { keyspace, .. }) => {
+            format!("{op} FindMasked in keyspace {keyspace}")
+        }
         Request::Checkpoint(request) => format!("{op} {} of {}", request.name, request.core),
         Request::Admin(admin) => format!("{op} {admin:?}"),
         Request::Cluster(ClusterRequest::Change(command)) => match Command::decode(command) {

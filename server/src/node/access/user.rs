@@ -64,6 +64,10 @@ impl User {
                 on_keyspace(keyspace)
             }
             Request::Admin(AdminRequest::Compact { keyspace, .. }) => on_keyspace(keyspace),
+            Request::Admin(AdminRequest::FindMasked { keyspace, keys, .. }) => {
+                let scope = Scope::Keyspace(keyspace);
+                keys.iter().try_for_each(|key| self.require_right(Right::List, scope, key))
+            }
             Request::Stats
             | Request::Report(_)
             | Request::Cluster(ClusterRequest::View | ClusterRequest::RegionState { .. }) => {

@@ -13,12 +13,13 @@
 //! | [`regions`] | calls and reports of relays | the first three |
 //! | [`commands`] | commands of operators for the data cores | the first three |
 //! | [`discovery`] | the addresses for Redis clients | the first three |
+//! | [`shared_secret`] | the secret that masks keys | peers |
 //!
 //! A component borrows those below it for a call. What concerns one above or beside it is a return
 //! value or an event, which [`primary`] passes on. That file also has the order of a tick.
 //!
 //! With several control cores each coordinates a subset of the partitions, within limits and over
-//! links of its own; [`handle`] takes their inputs. The last six components run only on the
+//! links of its own; [`handle`] takes their inputs. The last seven components run only on the
 //! primary one, which publishes placement, cycle and linked nodes to each [`secondary`] one and
 //! gets its status in return.
 
@@ -36,6 +37,7 @@ mod repair;
 mod report;
 mod schema;
 mod secondary;
+mod shared_secret;
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
@@ -46,6 +48,7 @@ use crate::node::message::{
 };
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::front_end::script::ScriptCache;
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::rpc::{Advertisement, CallKind, Reply, RespAddress};
 use coronet_ring::{CoreId, PartitionMap};
 
@@ -66,6 +69,7 @@ use regions::Regions;
 use repair::{Repair, RepairContext};
 use schema::Schema;
 pub use secondary::SecondaryControl;
+use shared_secret::SharedSecret;
 
 /// A handle; clones share its state.
 pub struct Cluster<E: NodeEnv> {
@@ -98,6 +102,7 @@ struct ClusterState<E: NodeEnv> {
     commands: Commands<E>,
     discovery: Discovery,
     scripts: LoadedScripts,
+    secret: SharedSecret<E>,
     next_hint_replay: Nanos,
 }
 
@@ -120,6 +125,15 @@ impl<E: NodeEnv> Cluster<E> {
     /// Lets handshakes compare the key that authenticates causal contexts. Call before the first tick.
     pub fn set_context_key(&self, key: u64) {
         self.state_mut().coordination.links_mut().set_context_key(key);
+    }
+
+    /// Shares and stores the secret that the data cores were opened with. Call before the first tick.
+    pub fn share_mask_secret(&self, secret: MaskSecret, is_stored: bool) {
+        self.state_mut().secret.start(secret, is_stored);
+    }
+
+    pub(super) fn mask_secret(&self) -> MaskSecret {
+        self.state().secret.get()
     }
 
     pub(super) fn on_keyspace_command(&self, reply_to: ReplyAddress, command: &KeyspaceCommand) {
@@ -223,8 +237,8 @@ impl<E: NodeEnv> Cluster<E> {
         self.update_state(|state| state.repair.deliver_partition_hint(hint));
     }
 
-    /// Called about every 50 ms. `is_healthy`: all data cores make progress; otherwise the
-    /// other nodes stop using this one.
+    /// Called about every 50 ms. `is_healthy`: all cores make progress and can store; otherwise
+    /// this node counts as down.
     pub fn tick(&self, is_healthy: bool) {
         self.update_state(|state| state.tick(is_healthy));
     }

@@ -7,6 +7,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::gossip::exchange::GossipEvent;
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::time::ClockMessage;
 use coronet_ring::topology::log::Output;
 use coronet_ring::upgrade::Announcement;
@@ -21,6 +22,7 @@ use super::membership::{ClusterError, Membership, StoredView};
 use super::regions::Regions;
 use super::repair::{Repair, RepairContext};
 use super::schema::Schema;
+use super::shared_secret::SharedSecret;
 use crate::node::message::{ClusterCommand, KeyspaceCommand, SecondaryMessage};
 use crate::node::{ControlId, CoreMessage, NodeEnv, ReplyAddress};
 
@@ -58,6 +60,7 @@ impl<E: NodeEnv> ClusterState<E> {
             commands: Commands::new(env.clone(), partition_map.partitions()),
             discovery: Discovery::default(),
             scripts: Default::default(),
+            secret: SharedSecret::new(env.clone(), config.data_dir.clone(), partition_map.cores()),
             regions: Regions::new(env, Rc::clone(&config)),
             membership,
             next_hint_replay: Nanos(0),
@@ -130,6 +133,7 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         self.publish_link_plan();
         self.coordination.tick(now);
+        self.secret.tick();
         if now >= self.next_hint_replay {
             self.next_hint_replay = now.after(HINT_REPLAY_INTERVAL);
             let members = self.membership.members();
@@ -230,6 +234,7 @@ impl<E: NodeEnv> ClusterState<E> {
             CoordinationEvent::Contact(node) => self.membership.record_contact(node),
             CoordinationEvent::Connected(node) => {
                 self.membership.on_connected(node, self.coordination.links_mut());
+                self.secret.on_connected(node, self.coordination.links_mut());
                 self.repair.send_progress(node, self.coordination.links_mut());
                 self.env.log(&format!("connected to node {node}"));
             }
@@ -284,6 +289,9 @@ impl<E: NodeEnv> ClusterState<E> {
                 }
                 if let Some(message) = ClockMessage::decode(&gossip) {
                     return self.on_clock_message(from, message);
+                }
+                if let Some(secret) = MaskSecret::from_gossip(&gossip) {
+                    return self.secret.on_heard(secret, self.coordination.links_mut());
                 }
                 let events = self.membership.on_gossip(&gossip, self.coordination.links_mut());
                 self.handle_gossip_events(events);

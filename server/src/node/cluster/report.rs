@@ -53,9 +53,10 @@ impl<E: NodeEnv> Cluster<E> {
         if let Some(known) = members.placement_table() {
             known.encode(&mut table);
         }
+        let is_down = |node| node == members.me() && members.placement_view().is_down;
         let nodes = members.iter().map(|member| TopologyNode {
             id: member.id,
-            alive: members.is_reachable(member.id),
+            alive: members.is_reachable(member.id) && !is_down(member.id),
             cores: member.cores,
             address: member.client_address.clone(),
             rack: member.rack.clone(),
@@ -152,6 +153,7 @@ impl<E: NodeEnv> Cluster<E> {
             concerns: concerns.into_iter().flatten().collect(),
             free_bytes: state.env.free_bytes(&state.config.data_dir),
             has_anti_entropy: state.config.repair_rate > 0,
+            mask_secret: state.secret.get(),
             now: state.env.now(),
             wall_seconds: state.membership.clock().now_micros() / 1_000_000,
         }

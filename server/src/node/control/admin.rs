@@ -8,7 +8,7 @@ use crate::node::message::{
 use coronet_net::codec::{AdminRequest, StatsReply};
 use coronet_net::{ErrorCode, Status};
 use coronet_ring::rpc::Call;
-use coronet_ring::{CoreId, Epoch, KeyspaceId};
+use coronet_ring::{CoreId, Epoch, KeyspaceId, key_hash};
 
 use crate::node::CoreMessage;
 
@@ -30,6 +30,14 @@ impl From<&AdminRequest<'_>> for AdminCommand {
                 let keyspace = (*keyspace).to_owned();
                 let is_full = *is_full;
                 return AdminCommand::Repair(RepairCommand { keyspace, is_full });
+            }
+            &AdminRequest::FindMasked { keyspace, hash, keys } => {
+                let key_hashes = keys.iter().map(key_hash).collect();
+                return AdminCommand::FindMasked {
+                    keyspace: keyspace.to_owned(),
+                    hash,
+                    key_hashes,
+                };
             }
             &AdminRequest::Compact { keyspace, is_for_all_nodes, starts } => {
                 let (keyspace, call) =

@@ -1,8 +1,8 @@
 //! The primary control core: node-wide work.
 //!
 //! It dispatches messages to the cluster, sums the counters of the data cores, runs admin jobs and
-//! pings all other cores. While one of them is stuck, the member entry of this node reports it, so
-//! that the other nodes stop using it although its control core still responds.
+//! pings all other cores. While one of them is stuck or cannot store, the member entry of this node
+//! reports it, so that the node counts as down although its control core still responds.
 
 mod admin;
 pub(super) mod report_collector;
@@ -19,6 +19,8 @@ use coronet_net::ErrorCode;
 use coronet_net::codec::StatsReply;
 use coronet_net::front_end::script::ScriptCache;
 use coronet_net::front_end::view::NodeView;
+use coronet_net::text::KeyMask;
+use coronet_probe::{Bug, seeded};
 use coronet_ring::CoreId;
 
 use super::counters::ClientStats;
@@ -207,6 +209,15 @@ impl<E: NodeEnv> Control<E> {
             ControlMessage::Admin { reply_to, command: AdminCommand::Set { name, value } } => {
                 self.change_setting(reply_to, &name, &value);
             }
+            ControlMessage::Admin {
+                reply_to,
+                command: AdminCommand::FindMasked { keyspace, hash, key_hashes },
+            } => {
+                let mask = KeyMask { secret: self.cluster.mask_secret(), keyspace: &keyspace };
+                let found = key_hashes.iter().position(|it| mask.apply(*it) == hash);
+                let found = found.map(|at| ("position", at as u64));
+                reply_to.send_ok(&self.state.borrow().env, |body| StatsReply::write(body, found));
+            }
             ControlMessage::AdminDone(done) => {
                 let state = &mut *self.state.borrow_mut();
                 if let Some((core, message)) = state.admin_jobs.on_core_done(done) {
@@ -234,7 +245,7 @@ impl<E: NodeEnv> Control<E> {
 
     /// Drives timers; called about every 50 ms.
     pub fn tick(&self) {
-        self.cluster.tick(!self.has_stuck_core());
+        self.cluster.tick(!self.has_stuck_core() && self.can_store());
         self.send_due_reports();
         let state = &mut *self.state.borrow_mut();
         state.ping_cores();
@@ -275,6 +286,10 @@ impl<E: NodeEnv> Control<E> {
             let refusals = Vec::from_iter(refusals.map(|(name, it)| (*name, it.count)));
             state.collector.send_replies(&state.env, &report, &state.health, &refusals);
         }
+    }
+
+    fn can_store(&self) -> bool {
+        self.state.borrow().health.can_store() || seeded(Bug::BrokenNodeCounts)
     }
 
     fn has_stuck_core(&self) -> bool {
@@ -388,8 +403,16 @@ impl<E: NodeEnv> State<E> {
     }
 
     fn on_pong(&mut self, core: CoreId, condition: CoreCondition) {
-        let was_full = self.health.is_disk_full();
+        let (was_full, was_hanging) = (self.health.is_disk_full(), self.health.is_disk_hanging());
         self.health.set_condition(core, condition);
+        if self.health.is_disk_hanging() && !was_hanging {
+            self.env.log(
+                "the disk has completed no write for 5 s; this node counts as down until it does; \
+                 check the disk and the kernel's log",
+            );
+        } else if was_hanging && self.health.can_store() {
+            self.env.log("the disk completes writes again");
+        }
         if self.health.is_disk_full() && !was_full {
             self.env.log("the disk is full; writes are refused and transfers wait; free space");
         }

@@ -79,6 +79,12 @@ pub enum AdminCommand {
         name: String,
         value: String,
     },
+    /// Looks for the masked `hash` among the hashes of some keys.
+    FindMasked {
+        keyspace: String,
+        hash: u64,
+        key_hashes: Box<[u64]>,
+    },
 }
 
 /// A call for each data core of this node or of all. The reply sums their counters.

@@ -7,6 +7,7 @@ use coronet_net::front_end::view::NodeView;
 use coronet_net::report::Step;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::rpc::Call;
 use coronet_ring::time::TimeBase;
@@ -51,6 +52,7 @@ pub enum CoreMessage {
     /// The records and replies of the fast path.
     Batch(Arc<ControlBatch>),
     Time(ClusterTime),
+    MaskSecret(MaskSecret),
     /// This version of the definition would outlast a restart.
     DefinitionStored {
         keyspace: KeyspaceId,

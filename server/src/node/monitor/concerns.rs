@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coronet_net::report::{Concern, HEALTHY};
+use coronet_net::report::Concern;
 use coronet_net::text::format_count;
 use coronet_probe::{Bug, seeded};
 
@@ -43,9 +43,8 @@ pub(crate) fn list_concerns(
 
 fn check_service(health: &Health, uptime: Duration) -> Option<String> {
     let is_late = health.is_starting() && uptime >= STALL_TIMEOUT;
-    let failure = Some(health.describe_liveness()).filter(|liveness| *liveness != HEALTHY);
     let late_start = is_late.then_some("the node does not finish its start; read its log");
-    failure.or(health.find_exclusion()).or(late_start).map(str::to_owned)
+    health.find_failure().or(health.find_exclusion()).or(late_start).map(str::to_owned)
 }
 
 fn check_disk(cluster: &ClusterReport, health: &Health) -> Option<String> {

@@ -24,9 +24,18 @@ pub enum CoreCondition {
     /// The core does not know the placement or all its keyspaces yet.
     Starting,
     DiskFull,
+    /// The disk has completed no write for 5 s.
+    DiskHanging,
     /// The engine accepts no writes until a restart.
     Failed,
     Stuck,
+}
+
+impl CoreCondition {
+    /// A core with a full disk still stores deletions.
+    pub(crate) fn can_store(self) -> bool {
+        !matches!(self, CoreCondition::DiskHanging | CoreCondition::Failed)
+    }
 }
 
 /// The node's progress through startup.
@@ -146,6 +155,22 @@ impl Health {
         self.cores.contains(&CoreCondition::DiskFull)
     }
 
+    pub fn is_disk_hanging(&self) -> bool {
+        self.cores.contains(&CoreCondition::DiskHanging)
+    }
+
+    pub fn can_store(&self) -> bool {
+        self.cores.iter().all(|core| core.can_store())
+    }
+
+    /// What is wrong with the cores or their disk.
+    pub(super) fn find_failure(&self) -> Option<&'static str> {
+        let hang =
+            "the disk hangs or fails its writes: check it; the node returns when the disk does";
+        let failure = Some(self.describe_liveness()).filter(|liveness| *liveness != HEALTHY);
+        failure.or(self.is_disk_hanging().then_some(hang))
+    }
+
     pub(super) fn is_starting(&self) -> bool {
         self.phase == Phase::Starting || self.cluster.topology_version == 0
     }
@@ -190,8 +215,8 @@ impl Health {
     pub fn describe_readiness(&self) -> &'static str {
         if self.is_stop_announced {
             "shutting down: use another node"
-        } else if self.describe_liveness() != HEALTHY {
-            self.describe_liveness()
+        } else if let Some(failure) = self.find_failure() {
+            failure
         } else if self.is_disk_full() {
             "the disk is full: free space or delete keys"
         } else if let Some(reason) = self.find_exclusion() {

@@ -228,7 +228,13 @@ impl LargestValues {
 
 #[cfg(test)]
 mod tests {
+    use coronet_net::text::KeyMask;
+    use coronet_ring::gossip::mask_secret::MaskSecret;
+
     use super::*;
+
+    const MASK: KeyMask<'_> =
+        KeyMask { secret: MaskSecret { drawn_at: 0, bytes: [0; 16] }, keyspace: "default" };
 
     #[test]
     fn periodic_hot_key_is_found_among_a_million_others_in_a_small_sample() {
@@ -249,7 +255,7 @@ mod tests {
         assert_eq!(hot.0[0].keys.len(), MAX_COUNTED_KEYS);
         hot.start_window();
         let found = &hot.list_candidates()[0];
-        assert_eq!(found.name.excerpt().format_name(true), "hot!");
+        assert_eq!(found.name.excerpt().format_name(MASK, true), "hot!");
         assert!((50_000..75_000).contains(&found.requests), "{}", found.requests);
         hot.start_window();
         assert!(hot.list_candidates().is_empty());
@@ -270,8 +276,8 @@ mod tests {
         }
         assert!(largest.0.iter().map(|value| value.bytes).eq((90..100).rev()));
         assert_ne!(
-            largest.0[0].name.excerpt().format_name(true),
-            largest.0[1].name.excerpt().format_name(true)
+            largest.0[0].name.excerpt().format_name(MASK, true),
+            largest.0[1].name.excerpt().format_name(MASK, true)
         );
         largest.expire(Nanos(0).after(LARGE_VALUE_LIFETIME));
         assert!(largest.0.is_empty());

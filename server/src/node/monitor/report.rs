@@ -8,6 +8,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::report::{
     ClockStatus, Concern, MemberStatus, RingStatus, UsersStatus, VersionStatus, VoterStatus,
 };
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::{CoreId, KeyspaceId, NodeId};
 
 use super::history::History;
@@ -109,6 +110,7 @@ pub(crate) struct ClusterReport {
     /// Free space on the disk of the data directory.
     pub free_bytes: Option<u64>,
     pub has_anti_entropy: bool,
+    pub mask_secret: MaskSecret,
     pub now: Nanos,
     /// Seconds since the Unix epoch.
     pub wall_seconds: u64,

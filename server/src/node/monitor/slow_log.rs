@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::text::format_count;
+use coronet_net::text::{KeyMask, format_count};
 use coronet_ring::KeyspaceId;
+use coronet_ring::gossip::mask_secret::MaskSecret;
 
 use super::replies::ReplyGroup;
 use crate::node::counters::TimedOp;
@@ -36,6 +37,7 @@ impl SlowLog {
         op: TimedOp,
         requests: &ReplyGroup,
         now: Nanos,
+        secret: MaskSecret,
         format_name: impl FnOnce(KeyspaceId) -> String,
     ) -> Option<String> {
         self.entries.truncate(MAX_SLOW_REQUESTS - 1);
@@ -45,15 +47,16 @@ impl SlowLog {
             return None;
         }
         self.next_line = now.after(MIN_LINE_INTERVAL);
+        let name = format_name(requests.tag.keyspace);
         let keyspace = match requests.tag.keyspace {
             KeyspaceId::DEFAULT => String::new(),
-            id => format!(" in keyspace {}", format_name(id)),
+            _ => format!(" in keyspace {name}"),
         };
         Some(format!(
             "slow request: {} \"{}\"{keyspace} took {} ms, result {}; {} on this \
              core since the last such line; see coronet top, or repeat it with --explain",
             op.name(),
-            requests.tag.key.excerpt().format_name(false),
+            requests.tag.key.excerpt().format_name(KeyMask { secret, keyspace: &name }, false),
             now.since(requests.arrived).as_millis(),
             requests.result.name(),
             format_count(std::mem::take(&mut self.unlogged), "slow request")

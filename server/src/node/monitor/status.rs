@@ -117,7 +117,7 @@ fn combine_hot_keys(
     combined.truncate(MAX_REPORTED_KEYS);
     let keys = combined.into_iter().map(|(per_second, name, latency)| HotKey {
         keyspace: cluster.keyspace_name(name.keyspace),
-        key: viewer.name_key(&cluster.keyspace_name(name.keyspace), name.excerpt()),
+        key: viewer.name_key(cluster, name.keyspace, name.excerpt()),
         per_second,
         p99_micros: latency.quantile(990),
     });
@@ -133,7 +133,7 @@ fn combine_largest_values(
     cores.iter().flat_map(|core| &core.largest.0).for_each(|value| combined.insert(*value));
     let values = combined.0.iter().map(|value| LargeValue {
         keyspace: cluster.keyspace_name(value.name.keyspace),
-        key: viewer.name_key(&cluster.keyspace_name(value.name.keyspace), value.name.excerpt()),
+        key: viewer.name_key(cluster, value.name.keyspace, value.name.excerpt()),
         bytes: value.bytes as u64,
     });
     values.collect()
@@ -150,8 +150,7 @@ fn combine_slow_logs(
         age_seconds: cluster.now.since(*replied_at).as_secs(),
         op: op.name().to_owned(),
         keyspace: cluster.keyspace_name(requests.tag.keyspace),
-        key: viewer
-            .name_key(&cluster.keyspace_name(requests.tag.keyspace), requests.tag.key.excerpt()),
+        key: viewer.name_key(cluster, requests.tag.keyspace, requests.tag.key.excerpt()),
         result: requests.result.name().to_owned(),
         micros: to_micros(*replied_at).saturating_sub(to_micros(requests.arrived)),
         requests: requests.count.into(),

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use coronet_net::text::KeyExcerpt;
+use coronet_net::text::{KeyExcerpt, KeyMask};
+use coronet_ring::KeyspaceId;
 
+use super::ClusterReport;
 use crate::node::access::{Scope, User};
 
 #[derive(Debug, Clone, Default)]
@@ -24,11 +26,18 @@ impl Viewer {
         }
     }
 
-    pub(super) fn name_key(&self, keyspace: &str, key: KeyExcerpt<'_>) -> String {
-        key.format_name(match self {
+    pub(super) fn name_key(
+        &self,
+        cluster: &ClusterReport,
+        keyspace: KeyspaceId,
+        key: KeyExcerpt<'_>,
+    ) -> String {
+        let keyspace = &cluster.keyspace_name(keyspace);
+        let can_list = match self {
             Viewer::Anonymous => false,
             Viewer::Anyone => true,
             Viewer::User(user) => user.can_list(Scope::Keyspace(keyspace), key.start),
-        })
+        };
+        key.format_name(KeyMask { secret: cluster.mask_secret, keyspace }, can_list)
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coronet_lsm::Options;
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::{Incarnation, NodeId};
 
 use crate::node::LiveSettings;
@@ -23,6 +24,8 @@ pub struct ShardConfig {
     pub is_new_node: bool,
     /// Authenticates causal contexts.
     pub context_secret: u64,
+    /// Masks keys until the node learns an older one.
+    pub mask_secret: MaskSecret,
     /// The client port, sent in the reply to HELLO.
     pub port: u16,
     /// N of the default keyspace until a client defines it.
@@ -85,6 +88,7 @@ impl ShardConfig {
             is_new_node: true,
             max_hint_bytes: 1 << 30,
             context_secret: 0,
+            mask_secret: MaskSecret::default(),
             port: coronet_net::DEFAULT_PORT,
             replicas: 1,
             live: LiveSettings::default(),

@@ -64,11 +64,10 @@ impl<E: NodeEnv> Shard<E> {
             }
             CoreMessage::Ping => {
                 store.hint_counts().refresh_hint_counts(inner.handoff.is_drained());
-                let condition = store.assess_condition();
                 if let Some(sample) = CpuSample::take(context.env()) {
                     context.send_to_control(sample.to_message(context.me()));
                 }
-                context.send_to_control(ControlMessage::Pong { core: context.me(), condition });
+                inner.report_condition();
             }
             CoreMessage::ShardRequest(call) if call.request.kind() == CallKind::Delegate => {
                 inner.requests.execute_delegated(call);
@@ -98,6 +97,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::DefinitionStored { keyspace, version } => {
                 store.keyspaces().record_stored(keyspace, version);
             }
+            CoreMessage::MaskSecret(secret) => context.set_mask_secret(secret),
             CoreMessage::RespView(view) => self.set_resp_view(view),
             CoreMessage::Batch(batch) => {
                 inner.replica.execute_records(&batch);

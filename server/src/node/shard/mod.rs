@@ -59,7 +59,7 @@ pub use crate::node::OutputState;
 pub use config::{Limits, ShardConfig};
 pub(crate) use store::migrate;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ use coronet_net::front_end::view::NodeView;
 use coronet_ring::PartitionMapError;
 
 use crate::node::access::UserDirectory;
-use crate::node::{CoreMessage, CoreStats, NodeEnv};
+use crate::node::{ControlMessage, CoreMessage, CoreStats, NodeEnv};
 use connections::Connections;
 use context::Context;
 use intake::{Intake, Startup};
@@ -105,6 +105,8 @@ struct ShardInner<E: NodeEnv> {
     intake: Intake<E>,
     /// Requests of other cores that arrived before the first placement, when the node starts.
     early_messages: RefCell<Vec<CoreMessage>>,
+    /// What the control core was last told.
+    can_store: Cell<bool>,
 }
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -164,6 +166,9 @@ impl<E: NodeEnv> Shard<E> {
         let now = inner.context.env().now();
         inner.intake.tick(now);
         inner.store.tick(now, |waiter| inner.expire_write(waiter));
+        if inner.store.assess_condition().can_store() != inner.can_store.get() {
+            inner.report_condition();
+        }
         inner.requests.refuse_late_requests(now);
         inner.connections.tick(now);
         inner.damage_repair.repair_damage();
@@ -225,6 +230,7 @@ impl<E: NodeEnv> ShardInner<E> {
             admin_tasks: Rc::new(AdminTasks::new(&context, &store)),
             intake: Intake::new(&context, store.engine(), &connections, &requests, &startup),
             early_messages: RefCell::default(),
+            can_store: Cell::new(true),
             context,
             connections,
             store,
@@ -233,6 +239,12 @@ impl<E: NodeEnv> ShardInner<E> {
             cleanup,
             startup,
         }
+    }
+
+    fn report_condition(&self) {
+        let condition = self.store.assess_condition();
+        self.can_store.set(condition.can_store());
+        self.context.send_to_control(ControlMessage::Pong { core: self.context.me(), condition });
     }
 
     #[inline(always)]

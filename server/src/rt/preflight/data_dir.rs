@@ -16,8 +16,16 @@ use crate::machine::Machine;
 
 pub(super) const LOCK_FILE: &str = "LOCK";
 /// The files that a start opens, besides those of the engines.
-const NODE_FILES: [&str; 7] =
-    [LOCK_FILE, "node", "clean_shutdown", "converted", "cluster", "topology", "horizon"];
+const NODE_FILES: [&str; 8] = [
+    LOCK_FILE,
+    "node",
+    "clean_shutdown",
+    "converted",
+    "cluster",
+    "topology",
+    "horizon",
+    "mask_secret",
+];
 
 /// Locks the data directory until it is dropped or the process ends.
 #[derive(Debug)]

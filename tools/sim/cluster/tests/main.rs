@@ -4,6 +4,7 @@
 //! Seeded bugs and coverage marks are thread-local, so the tests do not affect each other.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // a failed step fails the test
 
+mod broken_nodes;
 mod clocks;
 mod cluster;
 mod collisions;

@@ -2,11 +2,15 @@
 
 use clap::Args;
 use coronet_net::ErrorCode;
-use coronet_net::client::{Client, ClientError};
+use coronet_net::client::{Client, ClientError, RequestOptions};
+use coronet_net::codec::{AdminRequest, KeyListBuf};
 use coronet_net::text::{MaskedKey, escape_bytes};
 
 use crate::cli::print;
 use crate::common::exit::{CliError, Exit};
+
+/// Every node accepts a frame of 16 KiB.
+const MAX_BATCH_BYTES: usize = 15 << 10;
 
 #[derive(Debug, Args)]
 pub struct FindKeyArgs {
@@ -26,7 +30,7 @@ pub(super) async fn find_key(client: &Client, args: &FindKeyArgs) -> Result<Exit
     let prefix = args.prefix.as_ref().unwrap_or(&args.name.prefix);
     let (mut is_found, mut denied) = (false, Vec::new());
     for keyspace in client.keyspaces().await? {
-        match search_keyspace(&client.keyspace(&keyspace.name), prefix, &args.name).await {
+        match search_keyspace(client, &keyspace.name, (prefix, args.name.hash)).await {
             Ok(Some(key)) => {
                 is_found = true;
                 print(format!("{} {}\n", keyspace.name, escape_bytes(&key)).as_bytes())?;
@@ -40,7 +44,7 @@ pub(super) async fn find_key(client: &Client, args: &FindKeyArgs) -> Result<Exit
         (true, _) => Ok(Exit::Ok),
         (false, true) => Err(CliError::new(
             Exit::NotFound,
-            "no key has this hash: it was deleted or has expired",
+            "no key has this hash: it was deleted or has expired, or the name is from another cluster",
         )),
         (false, false) => Err(CliError::new(
             Exit::Denied,
@@ -53,15 +57,28 @@ pub(super) async fn find_key(client: &Client, args: &FindKeyArgs) -> Result<Exit
     }
 }
 
+/// Only a node has the secret of the hash, so the listed keys go back to it.
 async fn search_keyspace(
     client: &Client,
-    prefix: &str,
-    name: &MaskedKey,
+    keyspace: &str,
+    (prefix, hash): (&str, u64),
 ) -> Result<Option<Vec<u8>>, ClientError> {
-    let mut listing = client.list(prefix.as_bytes());
-    while let Some(listed) = listing.next().await? {
-        if name.is_name_of(&listed.key) {
-            return Ok(Some(listed.key));
+    let keyspace_client = client.keyspace(keyspace);
+    let mut listing = keyspace_client.list(prefix.as_bytes());
+    let mut next = listing.next().await?;
+    while next.is_some() {
+        let mut batch = KeyListBuf::new();
+        while let Some(listed) = &next
+            && (batch.is_empty() || batch.bytes() + listed.key.len() <= MAX_BATCH_BYTES)
+            && batch.push(&listed.key)
+        {
+            next = listing.next().await?;
+        }
+        let keys = batch.as_list();
+        let request = AdminRequest::FindMasked { keyspace, hash, keys };
+        if let Some(position) = client.admin(request, &RequestOptions::new()).await?.get("position")
+        {
+            return Ok(keys.iter().nth(position as usize).map(<[u8]>::to_vec));
         }
     }
     Ok(None)

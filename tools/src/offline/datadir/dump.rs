@@ -73,6 +73,11 @@ enum Item {
         cycle: u64,
         stable_point: String,
     },
+    MaskSecret {
+        #[serde(flatten)]
+        header: FileHeader,
+        drawn_at: String,
+    },
     Converted {
         #[serde(flatten)]
         header: FileHeader,
@@ -218,6 +223,10 @@ fn emit_content(file: &Path, content: &Content, emit: &mut impl FnMut(Item)) {
             cycle: horizon.cycle.0,
             stable_point: format_utc(horizon.stable_point.micros()),
         }),
+        Content::MaskSecret { drawn_at } => emit(Item::MaskSecret {
+            header: FileHeader::new(file, FileKind::MaskSecret),
+            drawn_at: format_utc(*drawn_at),
+        }),
         Content::TopologyLog(node) => emit(Item::TopologyLog {
             header: FileHeader::new(file, FileKind::TopologyLog),
             node: node.to_string(),
@@ -333,6 +342,7 @@ impl Item {
             Item::Horizon { header, cycle, stable_point } => {
                 format!("{header}\n  cycle {cycle}\n  stable point {stable_point}")
             }
+            Item::MaskSecret { header, drawn_at } => format!("{header}\n  drawn at {drawn_at}"),
             Item::Converted { header, from_release } => {
                 format!("{header}\n  converted from release {from_release}")
             }
@@ -411,7 +421,10 @@ mod tests {
             (b"CRNTLOG\0", "coronet wal dump"),
             (b"CRNTMAN\0", "coronet manifest dump"),
             (&table, "coronet sst dump"),
-            (b"#!/bin/sh", "node, clean_shutdown, cluster, topology, horizon, converted of"),
+            (
+                b"#!/bin/sh",
+                "node, clean_shutdown, cluster, topology, horizon, mask_secret, converted of",
+            ),
         ] {
             let Finding { offset, what } = describe_foreign_file(bytes);
             assert_eq!(offset, 0);

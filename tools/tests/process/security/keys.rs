@@ -1,10 +1,11 @@
 //! Keys in reports and logs.
 
-use coronet_net::text::KeyExcerpt;
+use coronet_net::client::{Client, blocking};
 
 use super::{ADMIN, SHOP, Site, wait_for_log};
-use crate::cluster::wait_until;
-use crate::support::find_free_addresses;
+use crate::cluster::{Cluster, wait_until};
+use crate::support::{find_free_addresses, mask_key};
+use crate::{expect_failure, run_line, start_node};
 
 /// The slow log remembers only the start and the hash of the last two.
 const KEYS: [&str; 4] = [
@@ -13,10 +14,6 @@ const KEYS: [&str; 4] = [
     "sess:0123s3cr3t-with-more-than-32-bytes-1",
     "sess:0123s3cr3t-with-more-than-32-bytes-2",
 ];
-
-fn mask(key: &str) -> String {
-    KeyExcerpt::of(key.as_bytes()).format_name(false)
-}
 
 #[test]
 fn reports_and_logs_have_a_key_only_for_who_may_list_it() {
@@ -27,6 +24,7 @@ fn reports_and_logs_have_a_key_only_for_who_may_list_it() {
     let [http] = find_free_addresses();
     let settings = [("CORONET_LISTEN_HTTP", &*http), ("CORONET_MONITOR_SLOW_REQUEST", "1us")];
     let node = site.start_node(&site.addr, &settings);
+    let mask = |key| site.mask_key(key);
     for key in KEYS {
         site.expect_success(&format!("put {key} value {ADMIN}"));
     }
@@ -61,7 +59,9 @@ fn reports_and_logs_have_a_key_only_for_who_may_list_it() {
 fn key_that_is_spelled_like_a_masked_one_repeats_no_label() {
     let site = Site::create();
     let secret = "ab/secret-of-another-user";
-    let twin = mask(secret);
+    let first_run = site.start_node(&site.addr, &[]);
+    let twin = site.mask_key(secret);
+    assert!(first_run.stop().success());
     site.expect_success("certs create . --client clerk");
     site.expect_success(&format!(
         "user add clerk --certificate --grant monitor --grant list:default/{twin}"
@@ -73,4 +73,35 @@ fn key_that_is_spelled_like_a_masked_one_repeats_no_label() {
     let metrics = site.fetch(&http, "clerk", "/metrics");
     let series = format!("coronet_large_value_bytes{{keyspace=\"default\",key=\"{twin}\"}}");
     assert_eq!(metrics.matches(&series).count(), 1, "{metrics}");
+}
+
+#[test]
+fn masked_name_is_the_same_in_a_cluster_and_means_nothing_to_another() {
+    const KEY: &str = "reset:4711";
+    let mut cluster = Cluster::start_with::<2>(2, &[("CORONET_MONITOR_SLOW_REQUEST", "1us")]);
+    let [first, second] = [0, 1].map(|index| cluster.data_dir(index));
+    let mask = |dir| mask_key(dir, "default", KEY);
+    wait_until("the nodes have the same secret", || mask(&first) == mask(&second));
+    let (name, addresses) = (mask(&first), cluster.addresses());
+    // More keys than one request of the search takes.
+    let client = cluster.connect_client(0);
+    for number in 0..20 {
+        client.put(format!("reset:1{number:01000}").as_bytes(), b"").unwrap();
+    }
+    client.put(KEY.as_bytes(), b"").unwrap();
+    for (index, addr) in addresses.iter().enumerate() {
+        let client = blocking::Client::connect_with(Client::builder().pinned(), addr).unwrap();
+        wait_until("the log has the name", || {
+            client.get(KEY.as_bytes()).unwrap();
+            cluster.read_log(index).contains(&name)
+        });
+    }
+    cluster.crash_and_restart();
+    let find = format!("debug find-key {name}");
+    for addr in &addresses {
+        assert_eq!(run_line(addr, &find), format!("default {KEY}\n"));
+    }
+    let (_scratch, stranger) = start_node();
+    run_line(&stranger.addr, &format!("put {KEY} guess"));
+    expect_failure(&stranger.addr, &find, 3, "no key has this hash");
 }

@@ -55,6 +55,10 @@ impl Site {
         self.dir.path().join(name)
     }
 
+    fn mask_key(&self, key: &str) -> String {
+        support::mask_key(&self.path(&self.addr), "default", key)
+    }
+
     fn start_node(&self, addr: &str, settings: &[(&str, &str)]) -> Server {
         let files = [
             ("CORONET_TLS_CERT", self.path("node-127.0.0.1.crt")),

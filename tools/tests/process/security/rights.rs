@@ -56,7 +56,7 @@ fn user_reaches_only_what_is_granted() {
     site.expect_success(&format!("compact carts {ADMIN}"));
     wait_for_log(&node, "user=\"admin\" detail=\"ADMIN Compact { keyspace: \\\"carts");
     wait_for_log(&node, "user=\"admin\" detail=\"KEYSPACE Create carts");
-    let key = coronet_net::text::KeyExcerpt::of(b"a").format_name(false);
+    let key = site.mask_key("a");
     wait_for_log(&node, &format!("user=\"shop\" detail=\"PUT {key} in"));
     assert!(!node.read_log().contains("secret"));
 

@@ -251,6 +251,9 @@ impl Members {
         let is_overloaded = coordination.is_overloaded() || secondaries.has_overloaded_core();
         self.bar = coordination.links().find_bar();
         let is_rejected = coordination.links().is_rejected() || self.bar.is_some();
+        // Without another node, clients are better off with what this one can still serve.
+        let is_down = self.gossip.is_stuck(self.me)
+            && self.placement_table().is_some_and(|table| table.nodes().len() > 1);
         if self.filling == Filling::Undecided && self.topology().is_some() {
             let is_unfilled = self.gossip.can_lack_earlier_data();
             self.filling = if is_unfilled { Filling::Unmarked } else { Filling::Settled };
@@ -272,6 +275,7 @@ impl Members {
         let is_current = has_topology
             && view.is_overloaded == is_overloaded
             && view.is_rejected == is_rejected
+            && view.is_down == is_down
             && view.missing == self.gossip.missing_nodes()
             && self.gossip.members().map(describe).eq(view.members.iter().copied());
         if is_current {
@@ -292,6 +296,7 @@ impl Members {
             missing,
             is_overloaded,
             is_rejected,
+            is_down,
             is_unfilled: self.is_unfilled(),
         });
         true

@@ -8,7 +8,7 @@
 //! of the nodes and tells the data cores the time.
 //!
 //! Guarantees: a node counts as alive only while messages can travel both ways. Its heartbeats
-//! count only while all its data cores make progress. A node whose stored view of the
+//! count only while all its data cores make progress and can store. A node whose stored view of the
 //! cluster is damaged does not start, because it would not know where its data belongs.
 
 mod absences;

@@ -8,6 +8,8 @@ use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::codec::{Credentials, Request};
 use coronet_net::report::ReportKind;
+use coronet_net::text::KeyMask;
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::{KeyspaceId, NodeId};
 
 use super::connection::Connection;
@@ -231,7 +233,7 @@ impl<E: NodeEnv> AccessControl<E> {
         &self,
         conn: &Connection,
         keyspaces: &Keyspaces<E>,
-        keyspace: KeyspaceId,
+        (keyspace, secret): (KeyspaceId, MaskSecret),
         request: &Request<'_>,
     ) -> Result<(), RequestError> {
         let Some(user) = conn.session.as_ref().and_then(|session| session.user.as_ref()) else {
@@ -248,7 +250,12 @@ impl<E: NodeEnv> AccessControl<E> {
             Some(open) => Scope::Keyspace(&open.name),
             None => Scope::UnknownKeyspace(keyspace),
         };
-        let describe = || describe_request(&keyspaces.format_name(keyspace), request);
+        let describe = || {
+            describe_request(
+                KeyMask { secret, keyspace: &keyspaces.format_name(keyspace) },
+                request,
+            )
+        };
         if let Err(right) = user.check_request(scope, request) {
             return Err(self.deny_request(
                 conn.session.as_deref(),

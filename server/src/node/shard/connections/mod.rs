@@ -142,8 +142,9 @@ impl<E: NodeEnv> Connections<E> {
         request: &Request<'_>,
     ) -> Result<(), RequestError> {
         let Some(access) = self.access.get() else { return Ok(()) };
+        let mask = (header.keyspace, self.context.mask_secret());
         let authorize =
-            |it: &Request<'_>| access.authorize_request(conn, &self.keyspaces, header.keyspace, it);
+            |it: &Request<'_>| access.authorize_request(conn, &self.keyspaces, mask, it);
         match request {
             // A failed condition returns the value.
             Request::Put(put) if header.flags.contains(RequestFlags::LINEARIZABLE) => {

@@ -188,7 +188,9 @@ impl<E: NodeEnv> Connections<E> {
             if latency >= slow_request && !slow_request.is_zero() {
                 add(&self.context.counters().slow_requests, replies.count.into());
                 let format_name = |id| self.keyspaces.format_name(id);
-                if let Some(line) = monitor.slow_log.record(op, &replies, now, format_name) {
+                let secret = self.context.mask_secret();
+                if let Some(line) = monitor.slow_log.record(op, &replies, now, secret, format_name)
+                {
                     self.context.env().log(&line);
                 }
             }

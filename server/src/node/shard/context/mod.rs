@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::Interpreter;
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::quorum::ReplicaSet;
 use coronet_ring::rpc::{ReplicaError, Reply};
 use coronet_ring::{
@@ -44,6 +45,7 @@ pub(super) struct Context<E: NodeEnv> {
     config: ShardConfig,
     live: Cell<LiveSettings>,
     resp: Cell<RespSettings>,
+    mask_secret: Cell<MaskSecret>,
     partition_map: PartitionMap,
     replica_sets: RefCell<ReplicaSets>,
     wire_limits: coronet_net::Limits,
@@ -66,6 +68,7 @@ impl<E: NodeEnv> Context<E> {
             me: env.core(),
             live: Cell::new(config.live),
             resp: Cell::default(),
+            mask_secret: Cell::new(config.mask_secret),
             partition_map: PartitionMap::new(config.partitions, config.cores)?,
             replica_sets: RefCell::new(ReplicaSets::new(config.node_id)),
             wire_limits: coronet_net::Limits::new(
@@ -100,6 +103,14 @@ impl<E: NodeEnv> Context<E> {
 
     pub fn apply_settings(&self, settings: LiveSettings) {
         self.live.set(settings);
+    }
+
+    pub fn mask_secret(&self) -> MaskSecret {
+        self.mask_secret.get()
+    }
+
+    pub fn set_mask_secret(&self, secret: MaskSecret) {
+        self.mask_secret.set(secret);
     }
 
     pub fn interpreter(&self) -> &dyn Interpreter {

@@ -12,6 +12,7 @@
 
 mod client_data;
 mod commits;
+mod disk_watch;
 mod dots;
 mod expiring;
 mod feed;
@@ -73,6 +74,7 @@ use crate::node::overload::transit::WaitingReads;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::to_partition;
 use commits::CommitQueue;
+use disk_watch::DiskWatch;
 use dots::{Actors, CONFIRMATION_TIMEOUT, Dots};
 use expiring::ExpiringKeyspaces;
 use garbage::{CANDIDATES, CollectedBounds, GarbageIndex};
@@ -118,6 +120,8 @@ pub(super) struct Store<E: NodeEnv> {
     garbage: Rc<GarbageIndex<E>>,
     collected: CollectedBounds<E>,
     expiring: Rc<ExpiringKeyspaces>,
+    wal_watch: DiskWatch,
+    probe_watch: DiskWatch,
 }
 
 impl<E: NodeEnv> Store<E> {
@@ -172,6 +176,8 @@ impl<E: NodeEnv> Store<E> {
             collected: CollectedBounds::new(context, &garbage, engine.keyspace(CANDIDATES)?),
             hint_counts: Rc::new(HintCounts::new(context, &engine)),
             upkeep: Upkeep::default(),
+            wal_watch: DiskWatch::default(),
+            probe_watch: DiskWatch::default(),
             ledger,
             engine,
             dots,
@@ -206,6 +212,8 @@ impl<E: NodeEnv> Store<E> {
     ) {
         self.upkeep.tick(self, now);
         self.keyspaces.tick();
+        self.wal_watch.observe(self.engine.find_running_wal_io(), now);
+        self.probe_watch.observe(self.context.env().find_running_disk_probe(), now);
         for line in self.engine.take_incidents() {
             self.context.env().log(&line);
         }
@@ -359,9 +367,11 @@ impl<E: NodeEnv> Store<E> {
     }
 
     pub fn assess_condition(&self) -> CoreCondition {
+        let is_hanging = self.wal_watch.is_hanging() || self.probe_watch.is_hanging();
         match self.engine.check_writable() {
-            Err(error) if error.is_disk_full() => CoreCondition::DiskFull,
-            Err(_) => CoreCondition::Failed,
+            Err(error) if !error.is_disk_full() => CoreCondition::Failed,
+            _ if is_hanging => CoreCondition::DiskHanging,
+            Err(_) => CoreCondition::DiskFull,
             Ok(()) if !self.context.has_placement() || self.keyspaces.is_applying() => {
                 CoreCondition::Starting
             }

@@ -64,6 +64,8 @@ pub enum Fault {
     Replicas,
     /// A wall clock is an hour ahead for up to a second. No check excuses that. Only on request.
     ClockSpike,
+    /// The next write to a WAL fails; the node is restarted when the fault ends. Only on request.
+    FailedWal,
 }
 
 /// The faults that change the set of nodes.
@@ -129,6 +131,7 @@ impl Fault {
             | Fault::SlowDisk
             | Fault::HungDisk
             | Fault::DiskErrors
+            | Fault::FailedWal
             | Fault::FullDisk
             | Fault::Rot => Some(FaultScope::Host(host)),
             Fault::Kill

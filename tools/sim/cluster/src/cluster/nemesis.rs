@@ -243,7 +243,11 @@ impl Nemesis {
                 world.hosts[host].env.hang_disk(planned.duration);
                 None
             }
-            Fault::SlowDisk | Fault::DiskErrors | Fault::FullDisk | Fault::Rot => {
+            Fault::SlowDisk
+            | Fault::DiskErrors
+            | Fault::FailedWal
+            | Fault::FullDisk
+            | Fault::Rot => {
                 inject_disk_fault(world, fault, host, &mut rng);
                 Some(Recovery::RepairDisk(host))
             }
@@ -295,6 +299,7 @@ fn inject_disk_fault(world: &mut World, fault: Fault, host: usize, rng: &mut Rng
             let capacity = Some(disk.used() + rng.below(MAX_FREE_BYTES));
             Faults { capacity, ..Faults::none() }
         }
+        Fault::FailedWal => Faults::failing_writes(".wal"),
         Fault::Rot => Faults::silent_corruption(rng, SSTABLE_SUFFIXES),
         _ => Faults::io_errors(rng),
     };

@@ -54,6 +54,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::BacklogRewritesLevel1,
         Bug::OutageEndsBackup,
         Bug::FullDiskUnreported,
+        Bug::BrokenNodeCounts,
         Bug::IngestionLosesSums,
         Bug::IngestedKeysNotLocked,
         Bug::PledgesNotAwaited,

@@ -69,6 +69,12 @@ impl Faults {
         }
     }
 
+    /// Every write to a file whose path contains `path_contains` fails.
+    pub fn failing_writes(path_contains: &str) -> Self {
+        let path_contains = Some(path_contains.to_owned());
+        Faults { write_error: 1_000_000, path_contains, ..Faults::default() }
+    }
+
     fn can_affect(&self, path: &Path) -> bool {
         let parts = self.path_contains.as_deref();
         parts.is_none_or(|parts| parts.split('|').any(|part| path.to_string_lossy().contains(part)))
