@@ -12,6 +12,8 @@ use coronet_lsm::CompactionPolicy;
 use coronet_ring::{Conflicts, Hlc};
 use serde::{Deserialize, Serialize};
 
+use super::lineage::Host;
+
 /// Size of all chunks of a file but the last.
 pub const CHUNK_BYTES: u64 = 1 << 20;
 
@@ -65,6 +67,13 @@ pub struct Catalog {
     pub added_bytes: u64,
 }
 
+impl Catalog {
+    /// Includes the nodes that were left out.
+    pub fn count_members(&self) -> usize {
+        self.nodes.len() + self.missing_nodes.len()
+    }
+}
+
 /// The content of a catalog's file.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredCatalog {
@@ -76,6 +85,9 @@ pub(super) struct StoredCatalog {
     /// Identifies a detached copy, whose nodes have the ids of the original's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detached_as: Option<u64>,
+    /// Set if the addresses of the nodes are the same on every machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<Host>,
     /// Older releases have copied files without verifying them, so no later backup reuses those.
     #[serde(default)]
     pub is_verified: bool,

@@ -71,6 +71,10 @@ impl ChangeLog {
         times.enumerate().skip(first.unwrap_or(0))
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.segments.is_empty()
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }

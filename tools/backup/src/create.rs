@@ -1,7 +1,6 @@
 //! Creates a backup: copies and verifies the files of the checkpoints that the repository lacks.
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use coronet_lsm::inspect::{ChecksumScan, EngineFile};
 use coronet_net::client::ClientError;
@@ -10,16 +9,17 @@ use coronet_net::codec::{
 };
 use coronet_net::report::MemberStatus;
 use coronet_ring::CoreId;
-use coronet_ring::gossip::snapshot;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::PutMode;
 use tokio::sync::oneshot;
 
 use super::catalog::{CHUNK_BYTES, Catalog, ChunkId, NodeCopy, StoredCatalog, StoredFile};
 use super::checkpoints::{NodeState, Survey, remove_checkpoints, take_checkpoints};
+pub use super::chunk_writer::BackupProgress;
+use super::chunk_writer::ChunkWriter;
 use super::engine_check::{FileDamage, Manifest, find_kind, find_unreadable_file};
+use super::lineage::{Host, Lineage};
 use super::rate_limit::RateLimit;
-use super::repository::{HEADER_PATH, encode_json, format_chunk_path};
+use super::repository::encode_json;
 use super::transport::{Destination, Transport, retry_request};
 use super::{BackupError, ObjectLock, Repository, Result};
 
@@ -36,18 +36,11 @@ pub struct BackupOptions {
     pub is_full: bool,
     /// The cluster may differ from that of the last backup.
     pub is_new_cluster: bool,
+    pub host: Option<Host>,
     /// See [`Catalog::feed_positions`].
     pub feed_positions: BTreeMap<String, String>,
     /// Set for a bucket.
     pub object_lock: Option<ObjectLock>,
-}
-
-/// Running totals of a backup, which end up in the [`Catalog`] fields of the same names.
-#[derive(Default)]
-pub struct BackupProgress {
-    pub total_bytes: Cell<u64>,
-    pub read_bytes: Cell<u64>,
-    pub added_bytes: Cell<u64>,
 }
 
 /// The caller holds the lock of the repository, and calls [`clean_up_nodes`] whatever the result.
@@ -59,9 +52,13 @@ pub async fn create_backup(
 ) -> Result<Catalog> {
     let earlier = repository.read_stored_catalogs().await?;
     let min_order = earlier.last().map_or(0, |last| last.order().saturating_add(1));
-    let last = earlier.last().filter(|_| !options.is_new_cluster);
-    let detached_as = check_lineage(transport, last).await?;
-    check_earlier_backups(transport, &earlier, options).await?;
+    let lineage = fetch_lineage(transport, options).await?;
+    if let Some(last) = earlier.last().filter(|_| !options.is_new_cluster) {
+        lineage.check_backup(last)?;
+    }
+    if earlier.iter().any(|stored| stored.catalog.name == options.name) {
+        return Err(BackupError::Exists(options.name.clone()));
+    }
     let started_micros = transport.wall_micros();
     let prefix = format_checkpoint_prefix(repository);
     let checkpoint = take_checkpoints(transport, &prefix, options.max_missing_nodes).await?;
@@ -76,14 +73,12 @@ pub async fn create_backup(
         checkpoint: &checkpoint.name,
         keyspaces: keyspaces.keys().cloned().collect(),
         earlier: reusable.map(|stored| stored.catalog).collect(),
-        stored: if options.is_full { BTreeMap::new() } else { repository.list_chunks().await? },
-        written: RefCell::default(),
-        shared: RefCell::default(),
+        chunks: ChunkWriter::open(repository, progress, options.is_full).await?,
         rate_limit: RateLimit::new(options.bytes_per_second),
     };
     let (nodes, missing_nodes) = upload.copy_nodes(survey, options.max_missing_nodes).await?;
     if let Some(object_lock) = &options.object_lock {
-        upload.protect_shared_files(object_lock).await?;
+        upload.chunks.protect_shared_files(object_lock).await?;
     }
     let catalog = Catalog {
         name: options.name.clone(),
@@ -102,49 +97,21 @@ pub async fn create_backup(
         added_bytes: progress.added_bytes.get(),
     };
     let order = Some(min_order.max(started_micros));
-    let stored = StoredCatalog { catalog, order, detached_as, is_verified: true };
+    let stored = StoredCatalog {
+        catalog,
+        order,
+        detached_as: lineage.detached_as,
+        host: lineage.host,
+        is_verified: true,
+    };
     repository.write_catalog(&stored).await?;
     Ok(stored.catalog)
 }
 
-/// Detached copies and former members keep their node ids, but must not displace the backups of
-/// their cluster. Returns [`StoredCatalog::detached_as`].
-async fn check_lineage(
-    transport: &impl Transport,
-    last: Option<&StoredCatalog>,
-) -> Result<Option<u64>> {
+async fn fetch_lineage(transport: &impl Transport, options: &BackupOptions) -> Result<Lineage> {
     let request = Request::Cluster(ClusterRequest::View);
     let fetch = async || transport.send_request(Destination::Contact, &request).await;
-    let view = snapshot::decode(&retry_request(transport, fetch).await?.body)
-        .map_err(|error| ClientError::Protocol(format!("the cluster view {error}")))?;
-    let detached_as = view.is_detached().then_some(view.cluster.bootstrap_hash);
-    let is_foreign = |last: &&StoredCatalog| {
-        let members = last.catalog.nodes.len() + last.catalog.missing_nodes.len();
-        last.detached_as != detached_as || (view.cluster.is_standalone() && members > 1)
-    };
-    match last.filter(is_foreign) {
-        Some(last) => Err(BackupError::OtherCluster(last.catalog.name.clone())),
-        None => Ok(detached_as),
-    }
-}
-
-/// Scheduled backups of an empty replacement must not displace those of a lost cluster.
-async fn check_earlier_backups(
-    transport: &impl Transport,
-    earlier: &[StoredCatalog],
-    options: &BackupOptions,
-) -> Result<()> {
-    if earlier.iter().any(|stored| stored.catalog.name == options.name) {
-        return Err(BackupError::Exists(options.name.clone()));
-    }
-    let Some(last) = earlier.last().filter(|_| !options.is_new_cluster) else { return Ok(()) };
-    let fetch = async || transport.fetch_status(Destination::Contact).await;
-    let members = retry_request(transport, fetch).await?.members;
-    match last.catalog.nodes.iter().any(|copy| members.iter().any(|member| member.node == copy.id))
-    {
-        true => Ok(()),
-        false => Err(BackupError::OtherCluster(last.catalog.name.clone())),
-    }
+    Lineage::decode(&retry_request(transport, fetch).await?.body, options.host.as_ref())
 }
 
 /// Removes the checkpoints for this repository. Returns the nodes that may still have one.
@@ -181,12 +148,7 @@ struct Upload<'a, T> {
     keyspaces: Vec<String>,
     /// The backups whose files can be reused, oldest first.
     earlier: Vec<Catalog>,
-    /// The chunks that can be shared, with the sizes of their files.
-    stored: BTreeMap<ChunkId, u64>,
-    /// The chunks that this backup has written or is writing.
-    written: RefCell<BTreeSet<ChunkId>>,
-    /// The other chunks that it uses.
-    shared: RefCell<BTreeSet<ChunkId>>,
+    chunks: ChunkWriter<'a>,
     rate_limit: RateLimit,
 }
 
@@ -221,7 +183,7 @@ impl<T: Transport> Upload<'_, T> {
         let mut engines = Vec::new();
         for core in (0..=u16::MAX).take(node.status.data_cores as usize).map(CoreId) {
             let files = self.copy_engine(EngineAddress { member, core }, &reusable).await?;
-            engines.push(self.store_chunk(encode_json(&files)).await?);
+            engines.push(self.chunks.store_chunk(encode_json(&files)).await?);
         }
         Ok(NodeCopy { id: member.node.clone(), address: member.address.clone(), engines })
     }
@@ -239,8 +201,9 @@ impl<T: Transport> Upload<'_, T> {
         for file in listed {
             let mut checksum = file.checksum;
             let (chunks, damage) = match reusable.get(&checksum) {
-                Some(known) if known.bytes == file.bytes => {
-                    self.shared.borrow_mut().extend(&known.chunks);
+                Some(known)
+                    if known.bytes == file.bytes && self.chunks.share_file(known).await? =>
+                {
                     (known.chunks.clone(), None)
                 }
                 _ => self.copy_file(engine, &file, manifest.start_scan(&file)).await?,
@@ -277,13 +240,13 @@ impl<T: Transport> Upload<'_, T> {
         for offset in (0..file.bytes).step_by(CHUNK_BYTES as usize) {
             let chunk = self.fetch_chunk(engine, &file, offset).await?;
             bytes.extend_from_slice(&chunk);
-            chunks.push(self.store_chunk(chunk).await?);
+            chunks.push(self.chunks.store_chunk(chunk).await?);
         }
         let manifest = Manifest::decode(&file.name, &bytes).map_err(|it| engine.blame(it))?;
         Ok((manifest, StoredFile { name: file.name, bytes: file.bytes, checksum: 0, chunks }))
     }
 
-    /// The immutable files of a node's last backup, by checksum. Omits files that lack a chunk.
+    /// The immutable files of a node's last backup, by checksum.
     async fn find_reusable_files(
         &self,
         member: &MemberStatus,
@@ -292,30 +255,11 @@ impl<T: Transport> Upload<'_, T> {
         let last = copies.find(|copy| copy.id == member.node);
         let lists = last.iter().flat_map(|copy| &copy.engines).copied();
         let mut reusable = BTreeMap::new();
-        for list in lists.filter(|list| self.stored.contains_key(list)) {
-            for file in self.repository.read_engine_files(list).await? {
-                let starts = (0..file.bytes).step_by(CHUNK_BYTES as usize);
-                let sizes = starts.map(|start| CHUNK_BYTES.min(file.bytes - start));
-                let is_whole = file.chunks.iter().zip(sizes).all(|(id, n)| self.has_chunk(*id, n));
-                if file.checksum != 0 && is_whole {
-                    reusable.insert(file.checksum, file);
-                }
-            }
+        for list in lists {
+            let files = self.chunks.list_earlier_files(list).await?.into_iter();
+            reusable.extend(files.filter(|file| file.checksum != 0).map(|it| (it.checksum, it)));
         }
         Ok(reusable)
-    }
-
-    /// False for a truncated file, which is then written again.
-    fn has_chunk(&self, id: ChunkId, bytes: u64) -> bool {
-        self.stored.get(&id) == Some(&(bytes + self.repository.seal_bytes() as u64))
-    }
-
-    async fn protect_shared_files(&self, object_lock: &ObjectLock) -> Result<()> {
-        // Each backup writes a chunk, because the manifest of a checkpoint has a random id.
-        let Some(new) = self.written.take().pop_first() else { return Ok(()) };
-        let shared = self.shared.take().into_iter().map(format_chunk_path);
-        let shared = shared.chain([HEADER_PATH.to_owned()]);
-        object_lock.extend_retention(self.repository.store(), &format_chunk_path(new), shared).await
     }
 
     async fn list_files(&self, engine: EngineAddress<'_>) -> Result<Vec<CheckpointFile>> {
@@ -349,7 +293,7 @@ impl<T: Transport> Upload<'_, T> {
                 let mut scan = turn.await.map_err(|_| BackupError::Interrupted)?;
                 scan.iter_mut().for_each(|scan| scan.push(&chunk));
                 let _ = next.send(scan);
-                self.store_chunk(chunk).await
+                self.chunks.store_chunk(chunk).await
             }
         });
         let chunks = copies.buffered(MAX_CONCURRENT_CHUNKS_PER_NODE).try_collect().await?;
@@ -398,19 +342,5 @@ impl<T: Transport> Upload<'_, T> {
             BackupError::Request { action, source }
         })?;
         Ok(reply.body)
-    }
-
-    async fn store_chunk(&self, content: Vec<u8>) -> Result<ChunkId> {
-        let id = self.repository.name_chunk(&content);
-        if self.has_chunk(id, content.len() as u64) {
-            self.shared.borrow_mut().insert(id);
-            return Ok(id);
-        }
-        let is_new = self.written.borrow_mut().insert(id);
-        if is_new {
-            self.progress.added_bytes.update(|bytes| bytes + content.len() as u64);
-            self.repository.write_file(&format_chunk_path(id), content, PutMode::Overwrite).await?;
-        }
-        Ok(id)
     }
 }

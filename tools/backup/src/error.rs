@@ -52,13 +52,22 @@ pub enum BackupError {
     )]
     NoCheckpoint { address: String, text: String },
     #[error(
-        "nothing is removed, because no remaining backup can be restored; first create one with \
-         `coronet backup create --full`: {0}"
+        "nothing is removed, because backup {name}, the newest that would remain, cannot be \
+         restored; create a new backup first, or remove this one: {reason}"
     )]
-    NoSurvivor(String),
+    DamagedSurvivor { name: String, reason: String },
+    #[error("nothing is removed, because no backup with all nodes would remain: create one first")]
+    NoSurvivor,
+    #[error(
+        "no backup is created, because Object Lock may release the chunks that it shares too \
+         early: {}; allow s3:GetObjectRetention and s3:PutObjectRetention, or upload all chunks \
+         again with --full",
+        describe_error(.0)
+    )]
+    NotRetained(object_store::Error),
     #[error("the backup has an object that cannot be read: {0}; restore another backup")]
     Object(#[from] coronet_ring::ObjectError),
-    #[error("keyspace {0} has no change log: omit --until, or select others with --only")]
+    #[error("keyspace {0} has no change log: pass --until latest, or select others with --only")]
     NoLog(String),
     #[error("the change log of keyspace {keyspace} ends at {end}: choose an earlier time")]
     LogEnds { keyspace: String, end: String },
@@ -74,8 +83,17 @@ pub enum BackupError {
     FeedLost(String),
     #[error("there is no {0}: see `coronet backup ls --json`")]
     Unknown(String),
-    #[error("backup {0} is of another cluster: check --addr, or pass --new-cluster")]
+    #[error(
+        "backup {0} is of another cluster: check --addr, or begin with `coronet backup create \
+         --new-cluster`"
+    )]
     OtherCluster(String),
+    #[error(
+        "backup {backup} is of a node at {old}, which is at {new} here, so this may be a copy: \
+         give a copy its own repository; if the original has moved, run `coronet backup create \
+         --new-cluster` once"
+    )]
+    Moved { backup: String, old: String, new: String },
     #[error("backup {name} has lost {path}, so nothing is deleted: remove that backup, too")]
     Unreadable { name: String, path: String },
     #[error("backup {0} exists: choose another name")]
@@ -134,7 +152,7 @@ fn describe_format(found: u32) -> String {
 fn advise_on_damage(path: &str) -> &'static str {
     match path {
         HEADER_PATH => "restore it from a copy, because the repository's keys depend on its id",
-        _ if path.starts_with("chunks/") => "create a backup with --full, which shares no chunk",
+        _ if path.starts_with("chunks/") => "a new backup replaces it if a node still has the file",
         _ => "delete it from the repository, then create a new backup",
     }
 }

@@ -12,6 +12,7 @@ use futures_util::future::try_join_all;
 
 use super::catalog::Catalog;
 use super::change_log::{ChangeLog, LogWriter, RETRACTED};
+use super::lineage::{Host, Lineage};
 use super::repository::format_catalog_path;
 use super::{BackupError, Repository, Result};
 
@@ -22,21 +23,25 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// below an earlier one is a step.
 const READING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The current positions of all feeds, for [`Catalog::feed_positions`]. Call it before the backup.
-/// A feed that fails does not prevent the backup; `notify` receives its error.
-pub async fn fetch_feed_positions(
-    client: &Client,
-    notify: impl Fn(&str),
-) -> Result<BTreeMap<String, String>> {
-    let mut positions = BTreeMap::new();
+#[derive(Default)]
+pub struct FeedPositions {
+    /// For [`Catalog::feed_positions`].
+    pub found: BTreeMap<String, String>,
+    /// The keyspaces whose feeds have failed, which does not prevent a backup.
+    pub failed: BTreeMap<String, ClientError>,
+}
+
+/// The current positions of all feeds. Call it before the backup.
+pub async fn fetch_feed_positions(client: &Client) -> Result<FeedPositions> {
+    let mut positions = FeedPositions::default();
     for keyspace in client.keyspaces().await? {
         if keyspace.settings.iter().any(|(name, value)| name == "feed" && value != "off") {
             let name = keyspace.name;
             match client.keyspace(&name).watch(b"", FeedStart::Now).await {
-                Ok(watch) => drop(positions.insert(name, BASE64_STANDARD.encode(watch.position()))),
-                Err(error) => {
-                    notify(&format!("{name} gets no change log until the next backup: {error}"))
+                Ok(watch) => {
+                    drop(positions.found.insert(name, BASE64_STANDARD.encode(watch.position())))
                 }
+                Err(error) => drop(positions.failed.insert(name, error)),
             }
         }
     }
@@ -70,6 +75,7 @@ impl TimeReading {
 
 pub struct Follower<'a> {
     pub client: &'a Client,
+    pub host: Option<Host>,
     pub repository: &'a Repository,
     /// Time between two segments, unless one is full earlier.
     pub interval: Duration,
@@ -82,9 +88,11 @@ impl Follower<'_> {
     /// Returns only after an error.
     pub async fn run(&self) -> Result<()> {
         loop {
-            let newest = self.repository.read_catalogs().await?.pop();
-            let backup = newest.filter(|backup| !backup.feed_positions.is_empty());
-            let backup = backup.ok_or(BackupError::NoFeed)?;
+            let newest = self.repository.read_stored_catalogs().await?.pop();
+            let stored = newest.filter(|stored| !stored.catalog.feed_positions.is_empty());
+            let stored = stored.ok_or(BackupError::NoFeed)?;
+            self.fetch_lineage().await?.check_backup(&stored)?;
+            let backup = stored.catalog;
             let keyspaces: Vec<_> = backup.feed_positions.keys().map(String::as_str).collect();
             (self.notify)(&format!(
                 "logging {} since backup {}",
@@ -96,6 +104,15 @@ impl Follower<'_> {
             let polling =
                 async { self.wait_for_successor(&backup).await.map(|()| is_replaced.set(true)) };
             tokio::try_join!(try_join_all(feeds), polling)?;
+        }
+    }
+
+    async fn fetch_lineage(&self) -> Result<Lineage> {
+        loop {
+            match self.client.cluster_view().await {
+                Err(error) if error.is_retryable() => tokio::time::sleep(RETRY_BACKOFF).await,
+                view => return Lineage::decode(&view?, self.host.as_ref()),
+            }
         }
     }
 

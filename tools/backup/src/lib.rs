@@ -17,14 +17,15 @@
 //! Limits: a reader holds the unflushed WAL of one core of each node, its cache, and a slice of the
 //! change log of the same size as the cache.
 //!
-//! Invariants: a catalog refers only to durable chunks, and to verified files. Chunks are added or
-//! deleted only under the [`lock`]. A restore supersedes no write that it has not read, and never
-//! deletes a key.
+//! Invariants: a catalog refers only to verified files, and to durable chunks that its backup has
+//! written or has read back. Chunks are added or deleted only under the [`lock`]. A restore
+//! supersedes no write that it has not read, and never deletes a key.
 
 pub mod catalog;
 pub mod change_log;
 pub mod checkpoints;
 mod chunk_cache;
+mod chunk_writer;
 mod cipher;
 mod clutter;
 pub mod create;
@@ -32,6 +33,7 @@ mod engine_check;
 mod error;
 pub mod follow;
 pub mod keyspaces;
+mod lineage;
 pub mod lock;
 mod rate_limit;
 pub mod reader;
@@ -51,6 +53,7 @@ pub mod verify;
 
 pub use engine_check::FileDamage;
 pub use error::{BackupError, Result};
+pub use lineage::Host;
 pub use repository::{Location, Repository};
 pub use retention::ObjectLock;
 pub use store::RetryPolicy;

@@ -77,6 +77,32 @@ impl BackupReader {
         Ok(())
     }
 
+    /// A keyspace that has a change log.
+    pub async fn find_logged_keyspace(&self) -> Result<Option<&str>> {
+        for keyspace in self.catalog.keyspaces.keys() {
+            if !ChangeLog::open(&self.repository, &self.catalog, keyspace).await?.is_empty() {
+                return Ok(Some(keyspace));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The name of the previous backup if one of its logs reaches further than this backup and its
+    /// log, and how far. A follower writes to the old log until a new backup is complete.
+    pub async fn find_longer_log(&self) -> Result<Option<(String, u64)>> {
+        let catalogs = self.repository.read_catalogs().await?.into_iter();
+        let previous = catalogs.take_while(|other| other.name != self.catalog.name).last();
+        let Some(previous) = previous else { return Ok(None) };
+        for keyspace in self.catalog.keyspaces.keys() {
+            let open = |catalog| ChangeLog::open(&self.repository, catalog, keyspace);
+            let reach = open(&previous).await?.complete_until();
+            if reach > self.catalog.ended_micros.max(open(&self.catalog).await?.complete_until()) {
+                return Ok(Some((previous.name, reach)));
+            }
+        }
+        Ok(None)
+    }
+
     pub fn logs(&self) -> &BTreeMap<String, ChangeLog> {
         &self.logs
     }

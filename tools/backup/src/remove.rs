@@ -34,30 +34,24 @@ pub async fn list_survivors(repository: &Repository, names: &[String]) -> Result
     }
     let mut survivors = Vec::new();
     for name in known.iter().filter(|name| !names.contains(name)) {
-        survivors.push(repository.read_catalog(name).await?);
+        survivors.push(repository.read_stored_catalog(name).await?);
     }
-    survivors.sort_by_key(|catalog| std::cmp::Reverse(catalog.started_micros));
-    Ok(survivors)
+    survivors.sort_by_key(|stored| std::cmp::Reverse(stored.order()));
+    Ok(survivors.into_iter().map(|stored| stored.catalog).collect())
 }
 
-/// Verifies backups until one can be restored. Returns why the ones before it cannot; fails if none
-/// can. Counts the keys that it reads in `keys`.
-pub async fn find_restorable(
+/// Fails unless the backup can be restored. Counts the keys that it reads in `keys`.
+pub async fn verify_survivor(
     repository: &Repository,
-    catalogs: Vec<Catalog>,
+    catalog: Catalog,
     keys: &Cell<u64>,
-) -> Result<Vec<String>> {
-    let mut failures = Vec::new();
-    for catalog in catalogs {
-        let name = catalog.name.clone();
-        match verify_backup(BackupReader::new(repository, catalog, VERIFY_BYTES)?, keys).await {
-            Ok(()) => return Ok(failures),
-            Err(error @ BackupError::Store(_)) => return Err(error),
-            Err(error) => failures.push(format!("backup {name}: {error}")),
-        }
-    }
-    let first = failures.into_iter().next();
-    Err(BackupError::NoSurvivor(first.unwrap_or("no backup with all nodes remains".to_owned())))
+) -> Result<()> {
+    let name = catalog.name.clone();
+    let verified = verify_backup(BackupReader::new(repository, catalog, VERIFY_BYTES)?, keys).await;
+    verified.map_err(|error| match error {
+        BackupError::Store(_) => error,
+        damage => BackupError::DamagedSurvivor { name, reason: damage.to_string() },
+    })
 }
 
 /// Returns the number of deleted chunks. The caller holds the lock of the repository. Catalogs go

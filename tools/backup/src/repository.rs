@@ -198,6 +198,10 @@ impl Repository {
     }
 
     pub async fn read_catalog(&self, name: &str) -> Result<Catalog> {
+        Ok(self.read_stored_catalog(name).await?.catalog)
+    }
+
+    pub(super) async fn read_stored_catalog(&self, name: &str) -> Result<StoredCatalog> {
         match self.read_json(&format_catalog_path(name)).await {
             Err(BackupError::Missing(_)) => Err(BackupError::Unknown(format!("backup {name}"))),
             read => read,

@@ -3,6 +3,7 @@
 use std::cell::{Cell, OnceCell};
 
 use coronet_net::text::escape_bytes;
+use coronet_ring::{ObjectRef, select_visible};
 use futures_util::future::try_join;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -45,6 +46,32 @@ pub struct RestoreProgress {
     pub too_large: Cell<u64>,
     #[serde(skip)]
     pub first_too_large: OnceCell<Vec<u8>>,
+}
+
+impl RestoreProgress {
+    /// The keys of the backup that were selected, whatever became of them.
+    pub fn count_keys(&self) -> u64 {
+        self.restored.get() + self.equal.get() + self.kept.get() + self.too_large.get()
+    }
+}
+
+/// Whether a key with this prefix has a value at `now`, in milliseconds since the Unix epoch.
+pub async fn has_live_key(reader: &BackupReader, prefix: &[u8], now: u64) -> Result<bool> {
+    let search = reader.visit_objects(async |found| {
+        let conflicts = reader.catalog.keyspaces[found.keyspace].conflicts();
+        let object = ObjectRef::decode(&found.object)?;
+        let is_live = select_visible(&object, conflicts, now).next().is_some();
+        // Only an error ends a visit early.
+        if is_live && found.key.starts_with(prefix) {
+            Err(BackupError::Interrupted)
+        } else {
+            Ok(())
+        }
+    });
+    match search.await {
+        Err(BackupError::Interrupted) => Ok(true),
+        searched => searched.map(|()| false),
+    }
 }
 
 /// The keyspaces must exist in the target ([`keyspaces`](super::keyspaces)).

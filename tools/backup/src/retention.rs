@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use coronet_net::text::parse_time;
 use futures_util::{TryStreamExt, stream};
+use md5::{Digest, Md5};
 use object_store::aws::AmazonS3;
 use object_store::client::{HttpClient, HttpConnector, HttpRequest, ReqwestConnector};
 use object_store::path::Path;
@@ -20,6 +21,7 @@ use super::{BackupError, Result};
 
 const MAX_CONCURRENT_REQUESTS: usize = 16;
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(900);
+const END_TAG: &str = "<RetainUntilDate>";
 
 /// Has the form from which [`StoreFailure::of`] reads status and code.
 #[derive(Debug, thiserror::Error)]
@@ -27,15 +29,6 @@ const SIGNATURE_LIFETIME: Duration = Duration::from_secs(900);
 struct Refusal {
     status: u16,
     body: String,
-}
-
-/// What the bucket applies to a new file.
-enum Retention {
-    Off,
-    /// The XML of S3, with mode and date.
-    Until(String),
-    /// The bucket has versions, and the credentials may not read a retention.
-    Unknown,
 }
 
 pub struct ObjectLock {
@@ -49,53 +42,47 @@ impl ObjectLock {
         Ok(ObjectLock { bucket, prefix, http: ReqwestConnector::default().connect(options)? })
     }
 
-    /// Gives the files `shared` the retention of the file `new`. Where the bucket refuses that, a
-    /// new upload gets them its default retention.
+    /// Gives the files `shared` at least the retention of the file `new`.
     pub(super) async fn extend_retention(
         &self,
         store: &Store,
         new: &str,
         shared: impl Iterator<Item = String>,
     ) -> Result<()> {
-        let xml = match store.send(|| self.read_retention(new)).await? {
-            Retention::Off => return Ok(()),
-            Retention::Until(xml) => Some(xml),
-            Retention::Unknown => None,
+        let extend_all = async {
+            let Some(xml) = &store.send(|| self.read_retention(new)).await? else { return Ok(()) };
+            let extend = |path: String| async move { self.extend_file(store, &path, xml).await };
+            stream::iter(shared.map(Ok))
+                .try_for_each_concurrent(MAX_CONCURRENT_REQUESTS, extend)
+                .await
         };
-        let (xml, notice) = (&xml, &std::sync::Once::new());
-        let extend = |path: String| async move {
-            if let Some(xml) = xml {
-                match store.send(|| self.send_request(Method::PUT, &path, xml)).await {
-                    Err(error) if StoreFailure::of(&error) != StoreFailure::Temporary => {}
-                    result => return result.map(drop).map_err(BackupError::from),
-                }
-            }
-            notice.call_once(|| {
-                store.notify(
-                    "uploading shared chunks again, so that Object Lock protects them; to avoid \
-                     that, allow s3:GetObjectRetention and s3:PutObjectRetention",
-                );
-            });
-            let sealed = store.read_file(&path).await?;
-            let sealed = sealed.ok_or_else(|| BackupError::Missing(path.clone()))?;
-            Ok(store.renew_file(&path, sealed).await?)
-        };
-        stream::iter(shared.map(Ok)).try_for_each_concurrent(MAX_CONCURRENT_REQUESTS, extend).await
+        extend_all.await.map_err(|error| match StoreFailure::of(&error) {
+            StoreFailure::Temporary => BackupError::Store(error),
+            _ => BackupError::NotRetained(error),
+        })
     }
 
-    async fn read_retention(&self, path: &str) -> object_store::Result<Retention> {
+    async fn extend_file(&self, store: &Store, path: &str, xml: &str) -> object_store::Result<()> {
+        let refusal = match store.send(|| self.send_request(Method::PUT, path, xml)).await {
+            Err(error) if StoreFailure::of(&error) != StoreFailure::Temporary => error,
+            result => return result.map(drop),
+        };
+        // A bucket refuses to shorten a retention, as after its default was lowered.
+        let present = store.send(|| self.send_request(Method::GET, path, "")).await?;
+        match (find_end(&present), find_end(xml)) {
+            (Some(present), Some(wanted)) if present >= wanted => Ok(()),
+            _ => Err(refusal),
+        }
+    }
+
+    /// The XML of S3, with mode and date; `None` if the file is not retained.
+    async fn read_retention(&self, path: &str) -> object_store::Result<Option<String>> {
         // Object Lock needs versions.
         if self.bucket.head(&self.locate(path)).await?.version.is_none_or(|id| id == "null") {
-            return Ok(Retention::Off);
+            return Ok(None);
         }
-        match self.send_request(Method::GET, path, "").await {
-            Ok(xml) if xml.contains("<RetainUntilDate>") => Ok(Retention::Until(xml)),
-            Ok(_) => Ok(Retention::Off),
-            Err(error) if StoreFailure::of(&error) == StoreFailure::Denied => {
-                Ok(Retention::Unknown)
-            }
-            Err(error) => Err(error),
-        }
+        let xml = self.send_request(Method::GET, path, "").await?;
+        Ok(xml.contains(END_TAG).then_some(xml))
     }
 
     /// Returns the body of the reply; an empty one to a GET if there is no such thing as a retention.
@@ -108,9 +95,10 @@ impl ObjectLock {
         let mut options = SignedUrlOptions::new().with_query([("retention", "")]);
         let is_read = method == Method::GET;
         if !is_read {
-            let checksum = BASE64_STANDARD.encode(digest(&SHA256, xml.as_bytes()));
+            // The one checksum that all services accept here.
+            let checksum = BASE64_STANDARD.encode(Md5::digest(xml));
             options = options.with_signed_header(
-                HeaderName::from_static("x-amz-checksum-sha256"),
+                HeaderName::from_static("content-md5"),
                 HeaderValue::from_str(&checksum).map_err(wrap_error)?,
             );
         }
@@ -124,14 +112,22 @@ impl ObjectLock {
         let status = reply.status().as_u16();
         let body = reply.into_body().bytes().await.map_err(wrap_error)?;
         let body = String::from_utf8_lossy(&body).into_owned();
-        match status {
-            200..300 => Ok(body),
-            400 | 404 | 405 | 501 if is_read => Ok(String::new()),
-            _ => Err(wrap_error(Refusal { status, body })),
+        if (200..300).contains(&status) {
+            return Ok(body);
+        }
+        let error = wrap_error(Refusal { status, body });
+        match (status, StoreFailure::of(&error)) {
+            (400 | 404 | 405 | 501, StoreFailure::Other) if is_read => Ok(String::new()),
+            _ => Err(error),
         }
     }
 
     fn locate(&self, path: &str) -> Path {
         self.prefix.parts().chain(Path::from(path).parts()).collect()
     }
+}
+
+/// When a retention ends, since the Unix epoch.
+fn find_end(xml: &str) -> Option<Duration> {
+    parse_time(xml.split_once(END_TAG)?.1.split_once('<')?.0)
 }

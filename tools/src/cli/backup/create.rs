@@ -6,12 +6,12 @@ use coronet_net::Quorum;
 use coronet_net::text::{format_bytes, format_count};
 
 use super::location::{RepositoryArgs, draw_random};
-use super::run_with_progress;
 use super::transport::ClientTransport;
+use super::{find_host, run_with_progress};
 use crate::cli::admin::parse_rate;
 use crate::cli::checkpoint::parse_name;
 use crate::cli::{print, print_json};
-use crate::common::exit::CliError;
+use crate::common::exit::{CliError, Exit};
 use coronet_backup::Transport;
 use coronet_backup::catalog::{Catalog, format_time};
 use coronet_backup::create::{BackupOptions, BackupProgress, clean_up_nodes, create_backup};
@@ -32,10 +32,11 @@ pub struct CreateArgs {
     /// acknowledged are still included.
     #[arg(long, value_name = "NODES", default_value_t = 0)]
     allow_missing: usize,
-    /// Read and write all files again, which replaces damaged chunks in the repository.
+    /// Read and write all files again, and share none with earlier backups.
     #[arg(long)]
     full: bool,
-    /// Use the repository although its last backup is of another cluster.
+    /// Use the repository although its last backup is of another cluster, or of this one at other
+    /// addresses.
     #[arg(long)]
     new_cluster: bool,
     /// Print the catalog of the backup as JSON.
@@ -49,6 +50,7 @@ pub async fn run(addr: &str, args: &CreateArgs) -> Result<(), CliError> {
     let (repository, object_lock) = args.repository.open_or_create().await?;
     args.repository.create_reserve();
     let time = format_time(transport.wall_micros()).replace(':', "");
+    let feeds = fetch_feed_positions(&transport.cluster).await?;
     let options = BackupOptions {
         name: args.name.clone().unwrap_or(time),
         bytes_per_second: args.rate,
@@ -56,8 +58,8 @@ pub async fn run(addr: &str, args: &CreateArgs) -> Result<(), CliError> {
         is_full: args.full,
         object_lock,
         is_new_cluster: args.new_cluster,
-        feed_positions: fetch_feed_positions(&transport.cluster, |text| eprintln!("{text}"))
-            .await?,
+        host: find_host(addr),
+        feed_positions: feeds.found,
     };
     let progress = BackupProgress::default();
     let work = async {
@@ -70,15 +72,25 @@ pub async fn run(addr: &str, args: &CreateArgs) -> Result<(), CliError> {
     };
     let catalog = run_locked(&repository, draw_random()?, work).await?;
     warn_of_missing_nodes(&catalog);
-    if args.json {
-        return print_json(&catalog);
+    if let replaced @ 1.. = progress.replaced_chunks.get() {
+        let chunks = format_count(replaced, "damaged chunk");
+        eprintln!("replaced {chunks} from the nodes; check the storage of the repository");
     }
-    let nodes = catalog.nodes.len();
-    let sizes = format_progress(&progress);
-    print(
-        format!("created backup {} of {}: {sizes}\n", catalog.name, format_count(nodes, "node"))
-            .as_bytes(),
-    )
+    let name = &catalog.name;
+    if args.json {
+        print_json(&catalog)?;
+    } else {
+        let nodes = format_count(catalog.nodes.len(), "node");
+        let sizes = format_progress(&progress);
+        print(format!("created backup {name} of {nodes}: {sizes}\n").as_bytes())?;
+    }
+    let Some(error) = feeds.failed.values().next() else { return Ok(()) };
+    let keyspaces = Vec::from_iter(feeds.failed.keys().map(String::as_str)).join(", ");
+    let text = format!(
+        "backup {name} exists, but `backup follow` cannot log the changes of {keyspaces}: \
+         {error}; create another backup when the feed can be read"
+    );
+    Err(CliError::new(Exit::Data, text))
 }
 
 fn format_progress(progress: &BackupProgress) -> String {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anstream::eprintln;
 use clap::Args;
 
+use super::find_host;
 use super::location::RepositoryArgs;
 use crate::cli::client::connect;
 use crate::common::exit::CliError;
@@ -29,6 +30,7 @@ pub struct FollowArgs {
 pub async fn run(addr: &str, args: &FollowArgs) -> Result<(), CliError> {
     let follower = Follower {
         client: &connect(addr).await?,
+        host: find_host(addr),
         repository: &args.repository.open_for_service().await?,
         interval: Duration::from_secs(args.interval),
         max_missing_nodes: args.allow_missing,

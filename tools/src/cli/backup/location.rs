@@ -16,6 +16,7 @@ use super::report_retry;
 use super::reserve::{create_reserve, release_reserve};
 use crate::common::args::{parse_duration, parse_location};
 use crate::common::exit::CliError;
+use coronet_backup::catalog::Catalog;
 use coronet_backup::change_log::format_log_dir;
 use coronet_backup::{BackupError, Location, ObjectLock, Repository, RetryPolicy};
 
@@ -82,15 +83,15 @@ impl RepositoryArgs {
     /// Removes what killed commands have left in a directory: the store neither lists nor deletes
     /// files that are partly written. The caller holds the lock. A follower does not, so the logs
     /// of remaining backups stay as they are.
-    pub async fn remove_partial_files(&self, repository: &Repository) -> Result<(), BackupError> {
+    pub fn remove_partial_files(&self, remaining: &[Catalog]) -> Result<(), CliError> {
         let Some(root) = self.directory() else { return Ok(()) };
-        let catalogs = repository.read_catalogs().await?;
-        let logs: Vec<_> = catalogs.iter().map(|it| root.join(format_log_dir(it))).collect();
+        let logs: Vec<_> = remaining.iter().map(|it| root.join(format_log_dir(it))).collect();
         for part in ["chunks", "logs"].map(|part| root.join(part)) {
             if let Err(error) = remove_partial_files(&part, &logs)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                eprintln!("coronet: partly written files stay in {}: {error}", part.display());
+                let what = format!("partly written files stay in {}", part.display());
+                return Err(CliError::local(what, &error));
             }
         }
         Ok(())

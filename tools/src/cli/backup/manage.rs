@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 
-use anstream::eprintln;
 use clap::Args;
 use coronet_net::text::{format_bytes, format_count};
 use serde::Serialize;
@@ -22,7 +21,7 @@ use coronet_backup::catalog::{Catalog, format_time};
 use coronet_backup::change_log::ChangeLog;
 use coronet_backup::lock::run_locked;
 use coronet_backup::reader::BackupReader;
-use coronet_backup::remove::{find_restorable, list_survivors, remove_backups, select_old_backups};
+use coronet_backup::remove::{list_survivors, remove_backups, select_old_backups, verify_survivor};
 use coronet_backup::verify::verify_backup;
 use coronet_backup::{BackupError, Repository, StoreFailure};
 
@@ -39,9 +38,9 @@ pub struct LsArgs {
 pub struct SourceArgs {
     #[command(flatten)]
     pub(super) repository: RepositoryArgs,
-    /// Read this backup; the default is the newest.
+    /// Read this backup. The default is the newest, unless it lacks a node.
     #[arg(value_parser = parse_name)]
-    name: Option<String>,
+    pub(super) name: Option<String>,
     /// Ignore the copy of this node, and with it the writes that no other node had.
     #[arg(long, value_name = "ID")]
     without_node: Vec<String>,
@@ -81,6 +80,16 @@ impl SourceArgs {
             let time = until.map(|until| format!(" before {}", format_time(until)));
             BackupError::Unknown(format!("matching backup{}", time.unwrap_or_default()))
         })?;
+        if self.name.is_none() && !catalog.missing_nodes.is_empty() {
+            let complete = catalogs.iter().rfind(|older| older.missing_nodes.is_empty());
+            let choice = complete.map(|it| format!(", or name {}, which has all nodes", it.name));
+            return Err(CliError::usage(format!(
+                "backup {} may lack writes ({}): name it to use it anyway{}",
+                catalog.name,
+                catalog.missing_nodes.join("; "),
+                choice.unwrap_or_default()
+            )));
+        }
         for id in &self.without_node {
             let position = catalog.nodes.iter().position(|node| node.id == *id);
             catalog
@@ -131,11 +140,10 @@ impl ListedBackup {
 
     fn format_row(&self) -> [String; 6] {
         let catalog = &self.catalog;
-        let nodes = catalog.nodes.len();
         [
             catalog.name.clone(),
             format_time(catalog.started_micros),
-            format!("{nodes} of {}", nodes + catalog.missing_nodes.len()),
+            format!("{} of {}", catalog.nodes.len(), catalog.count_members()),
             format_bytes(catalog.total_bytes),
             format_bytes(catalog.added_bytes),
             self.logged_until_micros.values().min().map_or("-".into(), |until| format_time(*until)),
@@ -198,17 +206,18 @@ pub async fn run_rm(args: &RmArgs) -> Result<(), CliError> {
         survivors.retain(|catalog| can_remove_last || catalog.missing_nodes.is_empty());
         let is_last = can_remove_last && survivors.is_empty();
         if !names.is_empty() && !is_last {
-            for failure in find_restorable(&repository, survivors, &keys).await? {
-                eprintln!("warning: an older backup can be restored, but not {failure}");
-            }
+            let newest = survivors.into_iter().next().ok_or(BackupError::NoSurvivor)?;
+            verify_survivor(&repository, newest, &keys).await?;
         }
         let chunks = remove_backups(&repository, &names).await?;
-        args.repository.remove_partial_files(&repository).await?;
-        Ok(format!(
+        let remaining = repository.read_catalogs().await?;
+        let cleanup = args.repository.remove_partial_files(&remaining);
+        let summary = format!(
             "removed {} and {}\n",
             format_count(names.len(), "backup"),
             format_count(chunks, "chunk")
-        ))
+        );
+        Ok((summary, cleanup))
     };
     let lock_and_remove = async || {
         let describe =
@@ -226,5 +235,7 @@ pub async fn run_rm(args: &RmArgs) -> Result<(), CliError> {
         result = lock_and_remove().await;
         args.repository.create_reserve();
     }
-    print(result?.as_bytes())
+    let (summary, cleanup) = result?;
+    print(summary.as_bytes())?;
+    cleanup
 }

@@ -5,11 +5,13 @@
 
 mod bucket;
 mod create;
+mod definitions;
 mod follow;
 mod location;
 mod manage;
 mod reserve;
 pub mod restore;
+mod selection;
 mod transport;
 mod window;
 
@@ -21,7 +23,7 @@ use clap::Subcommand;
 
 use crate::common::exit::{CliError, Exit};
 use crate::common::interrupt;
-use coronet_backup::{BackupError, StoreFailure};
+use coronet_backup::{BackupError, Host, StoreFailure};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_REPORT_INTERVAL: Duration = Duration::from_secs(30);
@@ -40,7 +42,7 @@ pub enum BackupCommand {
     /// Read a whole backup. Exits with code 8 if anything is damaged or missing.
     Verify(manage::SourceArgs),
     /// Remove backups, and the data that no other backup uses. Exits with code 8 and removes
-    /// nothing unless a remaining backup can be restored.
+    /// nothing unless the newest remaining backup can be restored.
     #[command(visible_aliases = ["remove", "delete"])]
     Rm(manage::RmArgs),
 }
@@ -92,6 +94,11 @@ fn read_own_clock() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64
 }
 
+fn find_host(addr: &str) -> Option<Host> {
+    let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    Some(Host::new(addr, machine.trim()))
+}
+
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> CliError {
         let exit = match &error {
@@ -103,18 +110,21 @@ impl From<BackupError> for CliError {
             | BackupError::NoFeed
             | BackupError::Unknown(_)
             | BackupError::OtherCluster(_)
+            | BackupError::Moved { .. }
             | BackupError::Exists(_) => Exit::Usage,
             BackupError::WrongKey => Exit::Denied,
             BackupError::Locked(_)
             | BackupError::LockExpired
             | BackupError::NodesMissing { .. }
             | BackupError::Unsettled(_) => Exit::Unavailable,
-            BackupError::Store(source) => match StoreFailure::of(source) {
-                StoreFailure::Temporary => Exit::Unavailable,
-                StoreFailure::InDoubt => Exit::InDoubt,
-                StoreFailure::Denied => Exit::Denied,
-                _ => Exit::Data,
-            },
+            BackupError::Store(source) | BackupError::NotRetained(source) => {
+                match StoreFailure::of(source) {
+                    StoreFailure::Temporary => Exit::Unavailable,
+                    StoreFailure::InDoubt => Exit::InDoubt,
+                    StoreFailure::Denied => Exit::Denied,
+                    _ => Exit::Data,
+                }
+            }
             BackupError::NoRepository(_)
             | BackupError::Format(_)
             | BackupError::Missing(_)
@@ -122,7 +132,8 @@ impl From<BackupError> for CliError {
             | BackupError::DamagedCopy { .. }
             | BackupError::DamagedNode { .. }
             | BackupError::NoCheckpoint { .. }
-            | BackupError::NoSurvivor(_)
+            | BackupError::DamagedSurvivor { .. }
+            | BackupError::NoSurvivor
             | BackupError::Object(_)
             | BackupError::Unreadable { .. }
             | BackupError::NoLog(_)

@@ -1,35 +1,37 @@
 //! `coronet restore`.
 
 use std::ffi::OsString;
-use std::ops::Range;
 
 use anstream::eprintln;
 use clap::Args;
 use coronet_net::Quorum;
-use coronet_net::text::{escape_bytes, format_count, parse_time};
+use coronet_net::text::{escape_bytes, format_count};
 use coronet_ring::keyspace::DEFAULT_NAME;
 
+use super::definitions::restore_definitions;
 use super::location::draw_random;
 use super::manage::SourceArgs;
 use super::run_with_progress;
+use super::selection::{Part, Until, open_selection, parse_part, parse_until};
 use super::transport::ClientTransport;
 use crate::cli::admin::parse_rate;
 use crate::cli::confirm::require_consent;
 use crate::cli::region::restore::{FillTarget, has_partners, wait_for_partners};
 use crate::cli::{print, print_json};
 use crate::common::exit::{CliError, Exit};
-use coronet_backup::catalog::format_time;
-use coronet_backup::keyspaces::restore_definition;
+use coronet_backup::catalog::Catalog;
 use coronet_backup::reader::BackupReader;
-use coronet_backup::restore::{RestoreClock, RestoreOptions, RestoreProgress, restore_with_clock};
-use coronet_backup::{BackupError, Destination, Transport};
+use coronet_backup::restore::{
+    RestoreClock, RestoreOptions, RestoreProgress, has_live_key, restore_with_clock,
+};
+use coronet_backup::{Destination, Transport};
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
     #[command(flatten)]
     source: SourceArgs,
-    /// Include the logged changes up to this time, as in 2027-01-31T12:00:00Z, or `latest`.
-    /// Without a zone it is in UTC.
+    /// Include the logged changes up to this time, as in 2027-01-31T12:00:00Z; all with `latest`,
+    /// none with `backup`. A backup with a change log needs it, except for a copy with --into.
     #[arg(long, value_name = "TIME", value_parser = parse_until)]
     until: Option<Until>,
     /// Restore only these keyspaces.
@@ -72,43 +74,6 @@ pub struct RestoreArgs {
     json: bool,
 }
 
-#[derive(Debug, Clone, Copy)]
-struct Until {
-    /// Since the Unix epoch; `None` is the end of each log.
-    micros: Option<u64>,
-}
-
-fn parse_until(text: &str) -> Result<Until, &'static str> {
-    if text == "latest" {
-        return Ok(Until { micros: None });
-    }
-    let since_epoch = parse_time(text).or_else(|| parse_time(&format!("{text}Z")));
-    let since_epoch = since_epoch
-        .ok_or("use a time in UTC as in 2027-01-31T12:00:00Z, one with an offset, or latest")?;
-    Ok(Until { micros: Some(since_epoch.as_micros() as u64) })
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Part {
-    /// 1 to `count`.
-    number: u16,
-    count: u16,
-}
-
-impl Part {
-    fn select_partitions(self, partitions: u32) -> Range<u16> {
-        let find_end = |number| (partitions * u32::from(number) / u32::from(self.count)) as u16;
-        find_end(self.number - 1)..find_end(self.number)
-    }
-}
-
-fn parse_part(text: &str) -> Result<Part, &'static str> {
-    let part = text.split_once('/').and_then(|(number, count)| {
-        Some(Part { number: number.parse().ok()?, count: count.parse().ok()? })
-    });
-    part.filter(|part| (1..=part.count).contains(&part.number)).ok_or("use 1/N to N/N, as in 2/4")
-}
-
 /// Refuses the global option `keyspace` without --only, because it does not narrow a restore.
 pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit, CliError> {
     if keyspace != DEFAULT_NAME && args.only.is_empty() {
@@ -116,12 +81,12 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
             "CORONET_KEYSPACE does not limit a restore: use --only, or unset it",
         ));
     }
-    let mut reader = open_selection(args).await?;
+    let mut reader = open_backup(args).await?;
     let transport = connect_target(addr, args).await?;
     transport.set_retry_timeout(args.source.repository.retry_timeout());
     let method = match &args.from_region {
         Some(name) => {
-            prepare_fill(FillTarget::find(addr, name).await?, &transport, &mut reader, args).await?
+            prepare_fill(FillTarget::find(addr, name).await?, &transport, &reader).await?
         }
         None => prepare_writes(&transport, &reader, args).await?,
     };
@@ -133,22 +98,29 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
         bytes_per_second: args.rate,
     };
     let progress = RestoreProgress::default();
+    let name = reader.catalog.name.clone();
     let restore = async {
-        Ok(match &method {
+        match &method {
             Method::Fill(target) => {
-                target.fill_objects(&transport, &reader, &options, &progress).await
+                target.fill_objects(&transport, &reader, &options, &progress).await?;
             }
             Method::Write(clock) => {
-                let writing =
-                    restore_with_clock(&transport, &reader, &options, &progress, Some(clock));
-                writing.await.map_err(CliError::from)
+                restore_with_clock(&transport, &reader, &options, &progress, Some(clock)).await?;
             }
-        })
+        }
+        if progress.count_keys() > 0 || args.part.is_all() {
+            return Ok(progress.count_keys() > 0);
+        }
+        // A part may be empty if another one is not.
+        reader.partitions = Part::ALL.select_partitions(reader.catalog.partitions);
+        let now = transport.wall_micros() / 1000;
+        Ok::<_, CliError>(has_live_key(&reader, &options.prefix, now).await?)
     };
-    let describe = || format!("backup {}: {}", reader.catalog.name, format_progress(&progress));
-    let result = run_with_progress(Box::pin(restore), describe).await;
+    let describe = || format!("backup {name}: {}", format_progress(&progress));
+    let result = run_with_progress(Box::pin(async { Ok(restore.await) }), describe).await;
     let result = result.unwrap_or_else(|error| Err(error.into()));
-    result.inspect_err(|_| eprintln!("{} so far; a restore is safe to repeat", describe()))?;
+    let has_keys =
+        result.inspect_err(|_| eprintln!("{} so far; a restore is safe to repeat", describe()))?;
     if let Some(name) = &args.from_region {
         eprintln!("`coronet region relay` brings what {name} has written since the backup");
     }
@@ -156,7 +128,24 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
         true => print_json(&progress)?,
         false => print(format!("{}\n", describe()).as_bytes())?,
     }
+    if !has_keys {
+        return Err(describe_empty_selection(&reader.catalog, &options.prefix));
+    }
     check_completeness(&progress, args).map(|()| Exit::Ok)
+}
+
+fn describe_empty_selection(catalog: &Catalog, prefix: &[u8]) -> CliError {
+    let name = &catalog.name;
+    let keyspaces = Vec::from_iter(catalog.keyspaces.keys().map(String::as_str)).join(", ");
+    let keys = match prefix {
+        [] => "no key".to_owned(),
+        _ => format!("no key with the prefix \"{}\"", escape_bytes(prefix)),
+    };
+    let text = format!(
+        "backup {name} has {keys} in {keyspaces}, apart from deleted and expired ones: check the \
+         selection, or choose an earlier backup or time"
+    );
+    CliError::new(Exit::NotFound, text)
 }
 
 /// Fails if a key was left out, unless the operator or a relay takes care of it.
@@ -203,7 +192,7 @@ async fn prepare_writes(
     );
     let has_partners = has_partners(&transport.cluster).await?;
     let clock = RestoreClock::open(&transport.cluster, has_partners).await?;
-    restore_definitions(transport, reader, args).await?;
+    restore_definitions(transport, &reader.catalog, args.into.as_deref()).await?;
     if has_partners && !args.without_regions {
         wait_for_partners(&transport.cluster).await?;
     }
@@ -213,56 +202,33 @@ async fn prepare_writes(
 async fn prepare_fill<'a>(
     target: FillTarget<'a>,
     transport: &ClientTransport,
-    reader: &mut BackupReader,
-    args: &RestoreArgs,
+    reader: &BackupReader,
 ) -> Result<Method<'a>, CliError> {
-    for (name, _) in reader.catalog.keyspaces.extract_if(.., |name, _| !target.is_replicated(name))
-    {
-        eprintln!("keyspace {name} is skipped: the other region does not replicate it");
+    let names = reader.catalog.keyspaces.keys().map(String::as_str);
+    let (replicated, others): (Vec<_>, Vec<_>) = names.partition(|name| target.is_replicated(name));
+    if !others.is_empty() {
+        let advice = match replicated.is_empty() {
+            true => "restore without --from-region".to_owned(),
+            false => format!("fill the others with --only {}", replicated.join(",")),
+        };
+        let others = others.join(", ");
+        return Err(CliError::usage(format!(
+            "the other region does not replicate {others}: {advice}"
+        )));
     }
-    restore_definitions(transport, reader, args).await?;
+    restore_definitions(transport, &reader.catalog, None).await?;
     Ok(Method::Fill(Box::new(target)))
 }
 
-async fn restore_definitions(
-    transport: &ClientTransport,
-    reader: &BackupReader,
-    args: &RestoreArgs,
-) -> Result<(), CliError> {
-    for (name, saved) in &reader.catalog.keyspaces {
-        let name = args.into.as_ref().unwrap_or(name);
-        // New settings, such as a time to live, would also apply to the keys of other clients.
-        let is_unused_default = name == DEFAULT_NAME
-            && transport.cluster.list(b"").next().await.is_ok_and(|key| key.is_none());
-        let settings = restore_definition(transport, name, saved, is_unused_default).await?;
-        match settings == *saved {
-            true => eprintln!("keyspace {name} has {settings}"),
-            false => eprintln!("keyspace {name} has {settings}; the backup has {saved}"),
-        }
-    }
-    Ok(())
-}
-
-async fn open_selection(args: &RestoreArgs) -> Result<BackupReader, CliError> {
+async fn open_backup(args: &RestoreArgs) -> Result<BackupReader, CliError> {
     if args.into.is_some() && args.only.len() > 1 {
         return Err(CliError::usage("--into renames one keyspace: name only one with --only"));
     }
-    let mut reader = args.source.open_reader(args.until.and_then(|until| until.micros)).await?;
-    let keyspaces = &mut reader.catalog.keyspaces;
-    if let Some(name) = args.only.iter().find(|name| !keyspaces.contains_key(*name)) {
-        return Err(BackupError::Unknown(format!("keyspace {name} in the backup")).into());
-    }
-    keyspaces.retain(|name, _| args.only.is_empty() || args.only.contains(name));
+    // --into makes a copy of the saved state, and a relay brings a region the later changes.
+    let has_one_meaning = args.into.is_some() || args.from_region.is_some();
+    let until = args.until.or(has_one_meaning.then_some(Until::Backup));
+    let mut reader = open_selection(&args.source, &args.only, until).await?;
     reader.partitions = args.part.select_partitions(reader.catalog.partitions);
-    if let Some(until) = args.until {
-        reader.include_logs(until.micros).await?;
-        for (keyspace, log) in reader.logs().iter().filter(|_| until.micros.is_none()) {
-            match log.complete_until() {
-                0 => eprintln!("keyspace {keyspace} is complete up to the start of the backup"),
-                time => eprintln!("keyspace {keyspace} is complete up to {}", format_time(time)),
-            }
-        }
-    }
     Ok(reader)
 }
 

@@ -107,11 +107,14 @@ fn backup_without_a_node_needs_consent_and_has_the_writes_on_fallbacks() {
     }
     let (_scratch, target, repository) = start_with_repository(&[]);
     expect_failure(addr, &format!("backup create {repository}"), 5, "--allow-missing 1");
-    run_line(addr, &format!("backup create {repository} --allow-missing 1"));
+    run_line(addr, &format!("backup create {repository} partial --allow-missing 1"));
     assert!(run_line(addr, &format!("backup ls {repository}")).contains("1 of 2"));
-    expect_failure(addr, &format!("restore {repository}"), 5, "--majority");
+    for command in ["restore", "backup verify"] {
+        expect_failure(&target.addr, &format!("{command} {repository}"), 2, "name it to use it");
+    }
+    expect_failure(addr, &format!("restore {repository} partial"), 5, "--majority");
     for part in ["1/3", "2/3", "3/3"] {
-        run_line(&target.addr, &format!("restore {repository} --part {part}"));
+        run_line(&target.addr, &format!("restore {repository} partial --part {part}"));
     }
     assert!(has_numbered_keys(&read_contents(&target.addr, "default", ""), "", 30));
 }
@@ -187,7 +190,7 @@ fn other_cluster_retains_its_settings_and_limits_and_cannot_displace_backups() {
     run_line(&source.addr, &format!("backup create {repository}"));
     let client = connect(&target.addr);
     client.put(b"own", b"1").unwrap();
-    run_line(&target.addr, &format!("restore {repository} --prefix none"));
+    expect_failure(&target.addr, &format!("restore {repository}"), 2, "ttl=7d");
     assert!(!has_ttl(&client));
     client.delete(b"own").unwrap();
     expect_failure(&target.addr, &format!("restore {repository}"), 8, "first \"large\"");

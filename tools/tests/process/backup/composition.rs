@@ -41,7 +41,9 @@ fn region_that_is_filled_from_an_old_backup_equals_its_partner() {
     write_each_type(&client, "same");
     write_each_type(&client, "changed");
     client.put(b"collected", b"saved").unwrap();
+    run_line(east, "keyspace create dropped");
     run_line(east, &format!("backup create {repository}"));
+    run_line(east, "keyspace drop dropped --yes");
     client.delete(b"collected").unwrap();
     write_each_type(&client, "changed");
     client.mutate(b"changed/set", &MutationOp::Remove(vec!["a".into()]).into()).unwrap();
@@ -55,8 +57,14 @@ fn region_that_is_filled_from_an_old_backup_equals_its_partner() {
     for (home, name, other) in [(east, "west", west), (west, "east", east)] {
         wait_for_success("the region is added", home, &format!("region add {name} {other} --yes"));
     }
-    expect_failure(west, &format!("restore {repository}"), 5, "--from-region east");
-    let counts = run_json(west, &fill);
+    expect_failure(west, &format!("restore {repository} --only default"), 5, "--from-region east");
+    expect_failure(
+        west,
+        &fill,
+        2,
+        "does not replicate dropped: fill the others with --only default",
+    );
+    let counts = run_json(west, &format!("{fill} --only default"));
     assert!(counts["restored"] == 4 && counts["kept"] == 5, "{counts}");
     assert_eq!(read_contents(west, "default", ""), read_contents(east, "default", "same/"));
     let _relays = [east, west].map(|addr| start_line(addr, "region relay"));
@@ -65,7 +73,10 @@ fn region_that_is_filled_from_an_old_backup_equals_its_partner() {
         assert_eq!(read_contents(addr, "default", ""), expected);
     }
 
-    run_line(west, &format!("restore {repository} --prefix changed/ --overwrite --yes"));
+    run_line(
+        west,
+        &format!("restore {repository} --only default --prefix changed/ --overwrite --yes"),
+    );
     wait_until("the restore arrives", || run_line(east, "get changed/counter").trim() == "40");
 }
 

@@ -189,9 +189,17 @@ fn removal_leaves_a_backup_that_can_be_restored() {
         damage();
         for selection in ["--keep 1", "--keep 1 --yes", "good"] {
             let line = format!("backup rm {repository} {selection}");
-            expect_failure(addr, &line, 8, "no remaining backup can be restored");
+            expect_failure(addr, &line, 8, "backup bad, the newest that would remain, cannot");
         }
     }
+    // An older backup that is intact does not make up for the newest.
+    fs::write(&chunk, &intact).unwrap();
+    run_line(addr, "put sample/later only-in-the-newest-one");
+    run_line(addr, &format!("backup create {repository} worse"));
+    let (newest, offset) = find_text(Path::new(&repository), "", "only-in-the-newest-one");
+    flip_bit(&newest, offset, 0);
+    expect_failure(addr, &format!("backup rm {repository} --keep 2"), 8, "backup worse");
+    run_line(addr, &format!("backup rm {repository} worse"));
     expect_failure(addr, &format!("backup rm {repository} good bad"), 2, "--yes");
     assert_eq!(list_names(addr, &repository), ["good", "bad"]);
     run_line(addr, &format!("backup rm {repository} bad"));
@@ -201,7 +209,7 @@ fn removal_leaves_a_backup_that_can_be_restored() {
 }
 
 #[test]
-fn new_backup_shares_neither_unverified_files_nor_truncated_chunks() {
+fn new_backup_shares_neither_unverified_files_nor_damaged_chunks() {
     let (_scratch, node, repository) = start_filled_node();
     let addr = &node.addr;
     let create = |name: &str| run_json(addr, &format!("backup create {repository} {name}"));
@@ -218,7 +226,17 @@ fn new_backup_shares_neither_unverified_files_nor_truncated_chunks() {
     create("second");
     run_line(addr, &verify);
     flip_bit(&chunk, 50, 0);
-    expect_failure(addr, &verify, 8, "--full");
-    create("third --full");
+    expect_failure(addr, &verify, 8, "is damaged");
+    let third = format!("backup create {repository} third");
+    expect_warning(addr, &third, "replaced 1 damaged chunk");
+    run_line(addr, &verify);
     run_line(addr, &format!("{verify} second"));
+
+    for chunk in find_files(&Path::new(&repository).join("chunks"), "") {
+        flip_bit(&chunk, 0, 0);
+    }
+    create("fourth");
+    run_line(addr, &format!("backup rm {repository} --keep 1"));
+    run_line(addr, &format!("restore {repository} --only default --into copy"));
+    assert_same_contents(&read_contents(addr, "copy", ""), &read_samples(addr));
 }

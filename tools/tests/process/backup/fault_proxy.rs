@@ -17,6 +17,8 @@ pub enum Fault {
     DelayReply(Duration),
     /// Refuses the request unless it has a checksum; with `false`, unless it has none.
     ExpectChecksum(bool),
+    /// Refuses the request unless it has the header Content-MD5.
+    ExpectMd5,
     /// Replies with this body, and forwards nothing.
     Answer(&'static str),
 }
@@ -71,6 +73,10 @@ fn serve_request(mut client: &TcpStream, server: &str, rule: &Mutex<Rule>) -> io
                 "<Error><Code>InvalidRequest</Code><Message>x-amz-checksum-</Message></Error>";
             return write!(client, "HTTP/1.1 400 Fault\r\nconnection: close\r\n\r\n{error}");
         }
+        Some(Fault::ExpectMd5) if !head.to_ascii_lowercase().contains("\ncontent-md5:") => {
+            let error = "<Error><Code>MissingContentMD5</Code></Error>";
+            return write!(client, "HTTP/1.1 400 Fault\r\nconnection: close\r\n\r\n{error}");
+        }
         Some(Fault::Answer(body)) => {
             return write!(client, "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}");
         }
@@ -85,7 +91,8 @@ fn serve_request(mut client: &TcpStream, server: &str, rule: &Mutex<Rule>) -> io
         Some(Fault::LoseReply) => reply.clear(),
         Some(Fault::CutReply) => reply.truncate(reply.len().saturating_sub(1)),
         Some(Fault::DelayReply(delay)) => thread::sleep(delay),
-        Some(Fault::Refuse(_) | Fault::ExpectChecksum(_) | Fault::Answer(_)) | None => {}
+        Some(Fault::Refuse(_) | Fault::ExpectChecksum(_) | Fault::ExpectMd5 | Fault::Answer(_))
+        | None => {}
     }
     client.write_all(&reply)
 }

@@ -3,11 +3,14 @@
 mod clusters;
 mod composition;
 mod damage;
+mod definitions;
 mod fault_proxy;
+mod lineage;
 mod point_in_time;
 mod repository;
 mod s3;
 mod s3_server;
+mod selection;
 mod surroundings;
 
 use std::collections::BTreeMap;

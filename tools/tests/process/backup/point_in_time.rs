@@ -32,7 +32,7 @@ async fn log_future_time(path: &str) {
 }
 
 /// Waits until the log of the newest backup reaches the present.
-fn wait_for_log(addr: &str, repository: &str) {
+pub fn wait_for_log(addr: &str, repository: &str) {
     let now = UNIX_EPOCH.elapsed().unwrap().as_micros() as u64;
     wait_until("the log is complete", || {
         let listing = run_line(addr, &format!("backup ls {repository} --json"));

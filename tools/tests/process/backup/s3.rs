@@ -151,16 +151,27 @@ fn object_lock_retains_shared_chunks_as_long_as_new_ones() {
     wait_for_tables(addr);
     s3.create_locked_bucket("locked");
     // A longer default retention stands in for the days between two backups.
-    for (days, denied) in [(2, None), (4, None), (6, Some("PUT")), (8, Some("GET"))] {
+    // The last one is shorter, so the bucket refuses to set it.
+    for (days, refusal) in [
+        (2, None),
+        (4, None),
+        (6, Some(("PUT", 403, 7))),
+        (8, Some(("GET", 403, 7))),
+        (10, Some(("PUT", 400, 8))),
+        (3, None),
+    ] {
         s3.set_default_retention("locked", days);
-        s3.proxy.set_rule(move |request| {
-            let is_denied = denied.is_some_and(|method| request.starts_with(method));
-            (is_denied && request.contains("retention")).then_some(Fault::Refuse(403))
+        s3.proxy.set_rule(move |request| match refusal {
+            _ if !request.contains("retention") => None,
+            Some((method, status, _)) if request.starts_with(method) => Some(Fault::Refuse(status)),
+            _ => request.starts_with("PUT").then_some(Fault::ExpectMd5),
         });
-        let line = format!("backup create s3://locked/shop after-{days} --retry-for 20s");
-        let created = s3.build_command(addr, &line).output().unwrap();
-        let has_uploaded = String::from_utf8_lossy(&created.stderr).contains("chunks again");
-        assert!(created.status.success() && has_uploaded == denied.is_some(), "{created:?}");
+        let mut line = format!("backup create s3://locked/shop after-{days} --retry-for 20s");
+        if let Some((_, _, code)) = refusal {
+            s3.expect_exit(addr, &line, code, "s3:PutObjectRetention");
+            line += " --full";
+        }
+        s3.run_line(addr, &line);
 
         let needed = Arc::new(Mutex::new(BTreeSet::new()));
         let paths = Arc::clone(&needed);

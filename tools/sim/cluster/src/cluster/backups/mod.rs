@@ -76,7 +76,7 @@ impl BackupOperator {
         let env = self.transport.env.clone();
         let transport = SimTransport { env, directory: Rc::clone(&partner.directory) };
         let settings = build_settings(&partner.history.borrow());
-        let created = restore_definition(&transport, TARGET_KEYSPACE, &settings, false);
+        let created = restore_definition(&transport, TARGET_KEYSPACE, &settings, usize::MAX);
         if let Err(error) = partner.sim.block_on(created) {
             self.report_violation(b"", &format!("liveness: a keyspace cannot be created: {error}"));
         }
@@ -101,7 +101,7 @@ impl BackupOperator {
         let settings = build_settings(&self.history.borrow());
         for name in [SOURCE_KEYSPACE, TARGET_KEYSPACE] {
             self.repeat_command(async || {
-                restore_definition(&self.transport, name, &settings, false).await
+                restore_definition(&self.transport, name, &settings, usize::MAX).await
             })
             .await?;
         }
