@@ -6,6 +6,11 @@ use super::json::format_string;
 /// Excel holds no longer text in a cell, in UTF-16 units.
 pub const MAX_CELL_CHARS: usize = 32_767;
 
+/// A spreadsheet splits at the separator of its country, whichever the file has. It then meets the
+/// quotes of a cell in the middle of a field, where they protect nothing. Tabs are escaped anyway.
+const SEPARATORS: [char; 3] = [',', ';', '|'];
+const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+
 /// Excel saves longer numbers in scientific notation.
 const MAX_NUMBER_CHARS: usize = 11;
 
@@ -23,7 +28,7 @@ pub fn protect_fields(fields: &mut Fields<'_>) {
     } else if is_long && fields[Field::Type].as_deref() == Some("counter") {
         add_apostrophe(fields, Field::Value);
     } else if let Some(json) = &mut fields[Field::Value] {
-        *json = escape_fragile(json).into();
+        *json = escape_unsafe(json).into();
     }
     add_apostrophe(fields, Field::ExpiresAt);
 }
@@ -35,8 +40,11 @@ pub fn has_overlong_cell(fields: &Fields<'_>) -> bool {
 
 fn protect_text(fields: &mut Fields<'_>, field: Field, encoding: Field) {
     let Some(text) = fields[field].as_deref() else { return };
-    if text.starts_with('\'') || text.trim() != text || text.contains(is_fragile) {
-        fields[field] = Some(escape_fragile(&format_string(text)).into());
+    if text.starts_with('\'')
+        || text.trim() != text
+        || mark_unsafe(text).any(|(_, is_unsafe)| is_unsafe)
+    {
+        fields[field] = Some(escape_unsafe(&format_string(text)).into());
         fields[encoding] = Some("json".into());
     } else if !is_always_text(text) {
         add_apostrophe(fields, field);
@@ -49,11 +57,21 @@ fn is_fragile(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
 
-/// JSON itself escapes only the characters below the space.
-fn escape_fragile(json: &str) -> String {
+/// Each character, and whether it is fragile or would begin a formula behind a separator.
+fn mark_unsafe(text: &str) -> impl Iterator<Item = (char, bool)> {
+    text.chars().scan(false, |is_cell_start, c| {
+        let is_unsafe = is_fragile(c) || (*is_cell_start && FORMULA_STARTS.contains(&c));
+        let is_skipped = c == '"' || c.is_whitespace();
+        *is_cell_start = SEPARATORS.contains(&c) || (*is_cell_start && is_skipped);
+        Some((c, is_unsafe))
+    })
+}
+
+/// Such characters occur only within strings, because no record has an array of numbers.
+fn escape_unsafe(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
-    for c in json.chars() {
-        match is_fragile(c) {
+    for (c, is_unsafe) in mark_unsafe(json) {
+        match is_unsafe {
             true => escaped.push_str(&format!("\\u{:04x}", u32::from(c))),
             false => escaped.push(c),
         }
