@@ -171,8 +171,8 @@ pub enum Command {
     /// By default every connection has --depth requests in flight (closed loop). With --rate,
     /// requests are due at fixed times and their response time counts from then (open loop).
     Bench(Box<BenchArgs>),
-    /// Store the keys of a JSON Lines or CSV file, or of a running Redis. Exits with code 8 if one
-    /// is rejected.
+    /// Store the keys of a JSON or CSV file, or of a running Redis. Exits with code 8 if one is
+    /// rejected.
     Import(ImportArgs),
     /// Write keys with their values, types, lifetimes and siblings as JSON Lines or CSV.
     Export(ExportArgs),

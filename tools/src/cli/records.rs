@@ -28,7 +28,7 @@ pub(super) async fn import(global: &GlobalArgs, args: &ImportArgs) -> Result<(),
     result
 }
 
-/// Asks for consent if the import would replace other values. Returns whether it has to find that
+/// Asks for consent if the import would change stored keys. Returns whether it has to find that
 /// out as it goes, because its source is a pipe.
 async fn confirm_replacements(client: &Client, args: &ImportArgs) -> Result<bool, CliError> {
     if args.yes || args.keep_existing || args.is_read_only() || !has_keys(client, args).await {
@@ -39,7 +39,7 @@ async fn confirm_replacements(client: &Client, args: &ImportArgs) -> Result<bool
     }
     if let Some(loss) = unconstrained(find_replaced_key(client, args)).await? {
         let loss = format!("{loss}, and others may, unless you pass --keep-existing");
-        require_consent(&loss, "replace them?", false)?;
+        require_consent(&loss, "change them?", false)?;
     }
     Ok(false)
 }

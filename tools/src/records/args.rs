@@ -20,6 +20,16 @@ pub enum Format {
     Tsv,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Exporter {
+    /// COPY TO or SELECT JSON of Cassandra.
+    Cqlsh,
+    /// DataStax Bulk Loader.
+    Dsbulk,
+    /// The CSV of the console. The JSON of DynamoDB needs no --from.
+    Dynamodb,
+}
+
 #[derive(Clone, Debug, Args)]
 pub struct SharedArgs {
     /// Use this format, whatever the name of the file is.
@@ -63,21 +73,37 @@ pub struct ImportArgs {
     /// The password can also be in REDISCLI_AUTH.
     #[arg(default_value = "-")]
     pub source: PathBuf,
+    /// Read the file as a table that this program has exported.
+    #[arg(long, value_enum, ignore_case = true, value_name = "PROGRAM")]
+    pub from: Option<Exporter>,
     /// Read a file without a byte order mark in this encoding, such as windows-1252.
     #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
     pub encoding: Option<&'static Encoding>,
     /// Name the columns of CSV that has no header, as in key,value,ttl.
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     pub columns: Vec<String>,
-    /// Take the keys from this column or JSON member.
-    #[arg(long, value_name = "NAME", default_value = "key")]
-    pub key_column: String,
-    /// Take the values from this column or JSON member.
-    #[arg(long, value_name = "NAME", default_value = "value")]
-    pub value_column: String,
+    /// Take the keys from this column or JSON member, not from `key`. A table of Cassandra or
+    /// DynamoDB can have several, as in owner,id.
+    #[arg(long, value_name = "NAME")]
+    pub key_column: Option<String>,
+    /// Take the values from this column or JSON member, not from `value`.
+    #[arg(long, value_name = "NAME")]
+    pub value_column: Option<String>,
+    /// Take the time at which each key expires from this column or JSON member.
+    #[arg(long, value_name = "NAME|none")]
+    pub expiry_column: Option<String>,
     /// Read keys, values or both as hexadecimal digits, with or without 0x, as Cassandra writes a blob.
     #[arg(long, value_name = "key,value", value_delimiter = ',', value_parser = ["key", "value"])]
     pub hex: Vec<String>,
+    /// Read keys, values or both as base64, as DSBulk writes a blob.
+    #[arg(long, value_name = "key,value", value_delimiter = ',', value_parser = ["key", "value"])]
+    pub base64: Vec<String>,
+    /// Read keys, values or both as text, even where they look like blobs or escapes of Cassandra.
+    #[arg(long, value_name = "key,value", value_delimiter = ',', value_parser = ["key", "value"])]
+    pub text: Vec<String>,
+    /// Import only this database from a JSON dump of Redis.
+    #[arg(long, value_name = "N")]
+    pub db: Option<u32>,
     /// Leave out these columns or JSON members.
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     pub ignore_columns: Vec<String>,
@@ -99,12 +125,15 @@ pub struct ImportArgs {
     /// Leave keys that have a value as they are.
     #[arg(long)]
     pub keep_existing: bool,
-    /// Confirm that records replace other values of their keys.
+    /// Confirm that records replace other values, types or lifetimes of their keys.
     #[arg(long)]
     pub yes: bool,
-    /// Accept a source without records.
+    /// Accept a source without records, or with only expired ones.
     #[arg(long)]
     pub allow_empty: bool,
+    /// Accept a file that has different records for one key. The last one stays.
+    #[arg(long)]
+    pub allow_repeats: bool,
     /// Store only the last of the siblings of a key.
     #[arg(long)]
     pub lww: bool,
@@ -139,6 +168,35 @@ impl ImportArgs {
         usize::from(self.concurrency / 16).max(64)
     }
 
+    pub fn key_name(&self) -> &str {
+        self.key_column.as_deref().unwrap_or("key")
+    }
+
+    pub fn value_name(&self) -> &str {
+        self.value_column.as_deref().unwrap_or("value")
+    }
+
+    pub fn expiry_name(&self) -> Option<&str> {
+        self.expiry_column.as_deref().filter(|name| *name != "none")
+    }
+
+    /// The encoding that an option gives to the `part`, which is `key` or `value`.
+    pub fn find_encoding(&self, part: &str) -> Option<&'static str> {
+        self.list_encodings(part).next()
+    }
+
+    fn list_encodings(&self, part: &str) -> impl Iterator<Item = &'static str> {
+        let options = [(&self.hex, "hex"), (&self.base64, "base64"), (&self.text, "utf-8")];
+        options
+            .into_iter()
+            .filter(move |(parts, _)| parts.iter().any(|it| it == part))
+            .map(|it| it.1)
+    }
+
+    pub fn refuse_db(&self) -> Result<(), CliError> {
+        refuse_options(&[("--db", self.db.is_some())], "a file that names no databases")
+    }
+
     pub fn is_read_only(&self) -> bool {
         self.dry_run || self.compare
     }
@@ -155,6 +213,9 @@ impl ImportArgs {
 
     /// Refuses the options that concern another kind of source.
     pub fn check_options(&self) -> Result<(), CliError> {
+        if ["key", "value"].iter().any(|part| self.list_encodings(part).count() > 1) {
+            return Err(CliError::usage("--hex, --base64 and --text contradict: omit one"));
+        }
         let of_csv = [
             ("--delimiter", self.shared.delimiter.is_some()),
             ("--columns", !self.columns.is_empty()),
@@ -162,9 +223,15 @@ impl ImportArgs {
         let of_files = [
             ("--format", self.shared.format.is_some()),
             ("--encoding", self.encoding.is_some()),
-            ("--key-column", self.key_column != "key"),
-            ("--value-column", self.value_column != "value"),
+            ("--from", self.from.is_some()),
+            ("--key-column", self.key_column.is_some()),
+            ("--value-column", self.value_column.is_some()),
+            ("--expiry-column", self.expiry_column.is_some()),
             ("--hex", !self.hex.is_empty()),
+            ("--base64", !self.base64.is_empty()),
+            ("--text", !self.text.is_empty()),
+            ("--db", self.db.is_some()),
+            ("--allow-repeats", self.allow_repeats),
             ("--ignore-columns", !self.ignore_columns.is_empty()),
         ];
         let of_redis = [
@@ -204,6 +271,9 @@ pub struct ExportArgs {
     /// Read %XX in the prefix as a byte.
     #[arg(long, short)]
     pub escaped: bool,
+    /// Write the export even if it has no keys.
+    #[arg(long)]
+    pub allow_empty: bool,
     /// Write CSV for programs: without a byte order mark, and without protecting text from
     /// spreadsheets.
     #[arg(long)]

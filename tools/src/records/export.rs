@@ -60,6 +60,13 @@ pub async fn export_keys(
         output = flushing.await.map_err(io::Error::from).flatten().map_err(fail)?;
         progress.show(keys);
     }
+    if keys == 0 && !args.allow_empty {
+        let cause = match prefix {
+            [] => "the keyspace has no keys: check --keyspace".to_owned(),
+            _ => format!("no key begins with {}: check --prefix and --keyspace", quote(prefix)),
+        };
+        return Err(CliError::new(Exit::Data, format!("{cause}, or add --allow-empty")));
+    }
     output.finish().map_err(fail)?;
     if encoder.overlong_rows > 0 {
         progress.print_note(format_args!(

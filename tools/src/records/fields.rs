@@ -2,16 +2,17 @@
 
 use std::borrow::Cow;
 use std::ops::{Index, IndexMut};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coronet_net::TypedValue;
-use coronet_net::text::{parse_lifetime, parse_time};
 use data_encoding::HEXLOWER_PERMISSIVE;
 
 use super::args::ImportArgs;
+use super::foreign::{describe_missing_type, is_missing_type};
 use super::json::{self, TypedParser};
+use super::lifetime::{parse_expiry, parse_ttl};
 use super::record::{Content, Lifetime, Record, Value, quote};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,25 +42,6 @@ const MAX_LISTED_SIBLINGS: usize = 4096;
 /// The end of the year 9999, and of RFC 3339.
 const LATEST_EXPIRY: Duration = Duration::from_secs(253_402_300_799);
 
-/// The field of a column or member; `None` if the user ignores it.
-pub fn find_field(name: &str, args: &ImportArgs) -> Result<Option<Field>, String> {
-    let fold = |byte: u8| if b" -".contains(&byte) { b'_' } else { byte.to_ascii_lowercase() };
-    let is_named = |other: &str| name.trim().bytes().map(fold).eq(other.bytes().map(fold));
-    if args.ignore_columns.iter().any(|ignored| is_named(ignored)) {
-        return Ok(None);
-    }
-    let chosen = [(Field::Key, &*args.key_column), (Field::Value, &*args.value_column)];
-    let found = chosen.iter().chain(&FIELDS[chosen.len()..]).find(|(_, name)| is_named(name));
-    found.map(|(field, _)| Some(*field)).ok_or_else(|| {
-        format!(
-            "unknown field {}: rename it to one of {}, or name it with --key-column, \
-             --value-column or --ignore-columns",
-            quote(name),
-            FIELDS.map(|(_, name)| name).join(", ")
-        )
-    })
-}
-
 #[derive(Default)]
 pub struct Fields<'a>([Option<Cow<'a, str>>; FIELDS.len()]);
 
@@ -80,7 +62,7 @@ impl IndexMut<Field> for Fields<'_> {
 impl<'a> Fields<'a> {
     pub fn from_json(
         object: &'a str,
-        find: impl Fn(&str) -> Result<Option<Field>, String>,
+        mut find: impl FnMut(&str) -> Result<Option<Field>, String>,
     ) -> Result<Self, String> {
         let mut fields = Fields::default();
         json::visit_members(object, |name, value| {
@@ -95,8 +77,10 @@ impl<'a> Fields<'a> {
 
     pub fn into_record(mut self, args: &ImportArgs) -> Result<Record, String> {
         for (field, name) in [(Field::KeyEncoding, "key"), (Field::Encoding, "value")] {
-            if args.hex.iter().any(|it| it == name) && self.read_trimmed(field).is_empty() {
-                self[field] = Some("hex".into());
+            if let Some(encoding) = args.find_encoding(name)
+                && self.read_trimmed(field).is_empty()
+            {
+                self[field] = Some(encoding.into());
             }
         }
         let key = self[Field::Key].as_deref().ok_or("the key is missing: add one")?;
@@ -144,53 +128,40 @@ impl<'a> Fields<'a> {
     }
 
     fn parse_value(&self, typed_bytes: &mut usize) -> Result<Value, String> {
+        Ok(Value { content: self.parse_content(typed_bytes)?, lifetime: self.parse_lifetime()? })
+    }
+
+    pub fn parse_content(&self, typed_bytes: &mut usize) -> Result<Content, String> {
         let text = self[Field::Value].as_deref();
         let text = text.ok_or("the value is missing: write \"\" for an empty one")?;
         let encoding = self.read_word(Field::Encoding);
         let decode = |text: &str| decode_bytes(text, &encoding);
-        let content = match &*self.read_word(Field::Type) {
-            "" | "bytes" | "string" => Content::Plain(decode(text)?),
-            "register" => Content::Typed(TypedValue::Register(decode(text)?)),
-            name @ ("counter" | "set" | "map") => {
+        match &*self.read_word(Field::Type) {
+            "" | "bytes" | "string" => Ok(Content::Plain(decode(text)?)),
+            "register" => Ok(Content::Typed(TypedValue::Register(decode(text)?))),
+            name @ ("counter" | "set" | "map" | "hash") => {
                 let parser = TypedParser { decode: &decode, bytes: typed_bytes };
                 let typed = parser.parse(self.read_trimmed(Field::Value))?;
                 let found = typed.data_type().name();
-                if found != name {
+                if found != name && !(name == "hash" && is_hash(&typed)) {
                     return Err(format!("the type is {name}, the value a {found}: change one"));
                 }
-                Content::Typed(typed)
+                Ok(Content::Typed(typed))
             }
-            other => {
-                return Err(format!(
-                    "unknown type {}: use none, counter, set, register, map or siblings, or pass \
-                     --ignore-columns type",
-                    quote(other)
-                ));
-            }
-        };
-        Ok(Value { content, lifetime: self.parse_lifetime()? })
+            other if is_missing_type(other) => Err(describe_missing_type(other)),
+            other => Err(format!(
+                "unknown type {}: use none, counter, set, register, map or siblings; if no row has \
+                 such a type, the column can go into --ignore-columns",
+                quote(other)
+            )),
+        }
     }
 
     fn parse_lifetime(&self) -> Result<Lifetime, String> {
         match (self.read_trimmed(Field::Ttl), self.read_trimmed(Field::ExpiresAt)) {
             ("", "") => Ok(Lifetime::OfKeyspace),
-            ("", word) | (word, "") if word.eq_ignore_ascii_case("never") => {
-                Ok(Lifetime::Unlimited)
-            }
-            ("", time) => parse_time(time).map(Lifetime::Until).ok_or_else(|| {
-                format!(
-                    "expires_at {} is not a time with a zone: write it as 2030-01-31T12:00:00Z",
-                    quote(time)
-                )
-            }),
-            (text, "") => match parse_lifetime(text).filter(|ttl| !ttl.is_zero()) {
-                Some(ttl) => Ok(Lifetime::Remaining(ttl, Instant::now())),
-                None => Err(format!(
-                    "ttl {} is not a lifetime: write whole seconds above 0, a unit as in 5min or \
-                     2h, or never",
-                    quote(text)
-                )),
-            },
+            ("", time) => parse_expiry(time),
+            (ttl, "") => parse_ttl(ttl),
             _ => Err("both ttl and expires_at are set: remove one".into()),
         }
     }
@@ -261,12 +232,18 @@ impl<'a> Fields<'a> {
     }
 }
 
+/// A hash of Redis is a map of registers.
+fn is_hash(value: &TypedValue) -> bool {
+    let is_register = |field: &TypedValue| matches!(field, TypedValue::Register(_));
+    matches!(value, TypedValue::Map(fields) if fields.values().all(is_register))
+}
+
 /// Some spreadsheets save the apostrophe that marks text, others remove it.
 fn strip_apostrophe(text: &str) -> &str {
     text.strip_prefix('\'').unwrap_or(text)
 }
 
-fn decode_bytes(text: &str, encoding: &str) -> Result<Vec<u8>, String> {
+pub fn decode_bytes(text: &str, encoding: &str) -> Result<Vec<u8>, String> {
     match encoding {
         "" | "utf-8" | "utf8" => Ok(text.into()),
         "apostrophe" => Ok(strip_apostrophe(text).into()),

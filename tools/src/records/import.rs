@@ -10,16 +10,17 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use indicatif::HumanCount;
 use serde::Serialize;
 use tokio::sync::mpsc::Receiver;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::args::ImportArgs;
 use super::keyspace::KeyspaceRules;
 use super::outcome::{Outcome, StoreError};
 use super::progress::{Progress, format_keys};
 use super::queue::{Item, MAX_ITEMS, create_queue};
-use super::record::{Origin, quote};
+use super::record::{Origin, Record, quote};
+use super::repeats::{Fingerprint, MAX_REMEMBERED_KEYS, Predecessor, Repeat, Repeats};
 use super::source::read_source;
-use super::store::{Predecessor, Store};
+use super::store::Store;
 use crate::common::exit::{CliError, Exit};
 use crate::common::interrupt;
 
@@ -27,8 +28,6 @@ const TICK: Duration = Duration::from_millis(100);
 /// After fewer items the reader gets a lead; otherwise each record costs a wakeup and a packet.
 const MIN_BATCH_ITEMS: usize = 16;
 const BATCH_DELAY: Duration = Duration::from_millis(1);
-/// Repetitions of this many keys are reported; their hashes take 36 MiB.
-const MAX_REMEMBERED_KEYS: usize = 3_000_000;
 /// Further repetitions are only counted.
 const MAX_REPETITION_NOTES: u64 = 10;
 
@@ -50,10 +49,6 @@ pub struct Summary {
 }
 
 impl Summary {
-    fn is_empty(&self) -> bool {
-        self.imported + self.kept + self.expired + self.rejected + self.different.unwrap_or(0) == 0
-    }
-
     fn verb(&self) -> &'static str {
         match (self.different, self.dry_run) {
             (Some(_), _) => "matched",
@@ -88,7 +83,7 @@ pub async fn has_keys(client: &Client, args: &ImportArgs) -> bool {
     !matches!(client.list_with(b"", options).next().await, Ok(None))
 }
 
-/// Reads the source and writes nothing. Describes the first record that would replace another value.
+/// Reads the source and writes nothing. Describes the first record that would change a stored key.
 pub async fn find_replaced_key(
     client: &Client,
     args: &ImportArgs,
@@ -104,7 +99,7 @@ pub async fn find_replaced_key(
 }
 
 /// Once the import has begun, there is a summary beside any error. If it `is_guarded`, it stops at
-/// the first record that would replace another value.
+/// the first record that would change a stored key.
 pub async fn import_keys(
     client: &Client,
     args: &ImportArgs,
@@ -112,6 +107,7 @@ pub async fn import_keys(
 ) -> Result<(Summary, Result<(), CliError>), CliError> {
     let mut import = Import::new(args);
     let has_written = import.run(client, is_guarded).await?;
+    import.count_spilled_repeats();
     Ok(import.finish(has_written))
 }
 
@@ -119,8 +115,9 @@ struct Import<'a> {
     args: &'a ImportArgs,
     progress: Progress,
     summary: Summary,
-    /// The hashes of the keys so far; inverted while no record of the key is stored.
-    seen: HashSet<u64>,
+    repeats: Repeats,
+    /// Lines that are lost to another record of their key.
+    displaced: u64,
     /// Once it is set, only the records in flight are finished.
     end: Option<Result<(), CliError>>,
     /// What a guarded import has refused to do.
@@ -132,7 +129,8 @@ impl<'a> Import<'a> {
         let different = args.compare.then_some(0);
         let summary = Summary { dry_run: args.is_read_only(), different, ..Summary::default() };
         let progress = Progress::new(summary.verb(), args.shared.quiet);
-        Import { args, progress, summary, seen: HashSet::new(), end: None, replacement: None }
+        let repeats = Repeats::new(MAX_REMEMBERED_KEYS);
+        Import { args, progress, summary, repeats, displaced: 0, end: None, replacement: None }
     }
 
     /// Returns whether anything may be written.
@@ -170,7 +168,7 @@ impl<'a> Import<'a> {
                 match waiting.pop_front() {
                     None => break,
                     Some(Item::Record(origin, record, permit)) => {
-                        let hash = xxh3_64(&record.key);
+                        let hash = xxh3_128(&record.key);
                         let is_conditional = store.needs_conditional_write(&record);
                         let is_full = conditional_keys.len() >= self.args.max_conditional_writes();
                         if (is_conditional && is_full) || !busy_keys.insert(hash) {
@@ -178,7 +176,7 @@ impl<'a> Import<'a> {
                             break;
                         }
                         conditional_keys.extend(is_conditional.then_some(hash));
-                        let predecessor = self.check_repetition(hash, &origin, &record.key);
+                        let predecessor = self.check_repetition(hash, &origin, &record);
                         writes.push(async move {
                             (hash, origin, store.write_record(record, predecessor).await, permit)
                         });
@@ -200,7 +198,11 @@ impl<'a> Import<'a> {
                 Some((hash, origin, result, _permit)) = writes.next() => {
                     busy_keys.remove(&hash);
                     conditional_keys.remove(&hash);
-                    self.remember_key(hash, &origin, matches!(result, Ok(Outcome::Imported)));
+                    match result {
+                        Ok(Outcome::Imported) => self.repeats.record_write(hash, Predecessor::Stored),
+                        Ok(Outcome::Rewritten) => self.repeats.record_write(hash, Predecessor::Rewritten),
+                        _ => {}
+                    }
                     self.count_result(&origin, result);
                 }
                 _ = ticks.tick() => self.progress.show(self.summary.imported),
@@ -219,29 +221,42 @@ impl<'a> Import<'a> {
         }
     }
 
-    fn check_repetition(&mut self, hash: u64, origin: &Origin, key: &[u8]) -> Predecessor {
-        let is_stored = self.seen.contains(&hash);
-        if is_stored || self.seen.contains(&!hash) {
-            self.summary.repeated += 1;
-            if self.summary.repeated <= MAX_REPETITION_NOTES {
-                let winner = if self.args.keep_existing { "first" } else { "last" };
-                let note =
-                    format!("{origin}: {} is repeated; its {winner} value stays", quote(key));
-                self.progress.print_note(note);
-            }
+    fn check_repetition(&mut self, key: u128, origin: &Origin, record: &Record) -> Predecessor {
+        // SCAN can list a key twice, which loses nothing.
+        let (content, line) = match origin {
+            Origin::Line(line) => (record.hash_content() as u32, *line),
+            Origin::Key(_) => (0, 0),
+        };
+        let fingerprint = Fingerprint { key, content, line };
+        let (predecessor, repeat) = self.repeats.insert(fingerprint);
+        if let Some(repeat) = repeat {
+            self.count_repeat(repeat, || format!("{origin}: {}", quote(&record.key)));
         }
-        match self.seen.len() {
-            _ if is_stored => Predecessor::Stored,
-            MAX_REMEMBERED_KEYS => Predecessor::Unknown,
-            _ => Predecessor::None,
+        if predecessor == Predecessor::Unknown
+            && matches!(origin, Origin::Line(_))
+            && !self.args.allow_repeats
+            && let Err(error) = self.repeats.spill(fingerprint)
+        {
+            self.stop(describe_spill_error(&error));
+        }
+        predecessor
+    }
+
+    fn count_spilled_repeats(&mut self) {
+        let mut repeats = std::mem::replace(&mut self.repeats, Repeats::new(0));
+        let count = |line, repeat| self.count_repeat(repeat, || format!("line {line}: the key"));
+        if let Err(error) = repeats.visit_spilled(count) {
+            self.stop(describe_spill_error(&error));
         }
     }
 
-    fn remember_key(&mut self, hash: u64, origin: &Origin, is_stored: bool) {
-        if self.seen.len() < MAX_REMEMBERED_KEYS {
-            self.seen.insert(if is_stored { hash } else { !hash });
-            if self.seen.len() == MAX_REMEMBERED_KEYS {
-                let note = format!("{origin}: repetitions of further keys apply without a report");
+    fn count_repeat(&mut self, repeat: Repeat, describe_key: impl Fn() -> String) {
+        self.summary.repeated += 1;
+        if repeat == Repeat::Different {
+            self.displaced += 1;
+            if self.displaced <= MAX_REPETITION_NOTES {
+                let winner = if self.args.keep_existing { "first" } else { "last" };
+                let note = format!("{} is repeated; its {winner} value stays", describe_key());
                 self.progress.print_note(note);
             }
         }
@@ -249,7 +264,7 @@ impl<'a> Import<'a> {
 
     fn count_result(&mut self, origin: &Origin, result: Result<Outcome, StoreError>) {
         match result {
-            Ok(Outcome::Imported) => self.summary.imported += 1,
+            Ok(Outcome::Imported | Outcome::Rewritten) => self.summary.imported += 1,
             Ok(Outcome::Kept) => self.summary.kept += 1,
             Ok(Outcome::Expired) => self.summary.expired += 1,
             Ok(Outcome::Different(how)) => {
@@ -260,8 +275,8 @@ impl<'a> Import<'a> {
                 self.summary.rejected += 1;
                 self.progress.print_note(format_args!("{origin}: {cause}"));
             }
-            Err(StoreError::Occupied) => {
-                let loss = format!("{origin} replaces another value of its key");
+            Err(StoreError::Occupied(change)) => {
+                let loss = format!("{origin} {change}");
                 let advice = "add --yes to do it, or --keep-existing";
                 self.stop(CliError::usage(format!("{loss}: {advice}")));
                 self.replacement.get_or_insert(loss);
@@ -310,13 +325,36 @@ impl<'a> Import<'a> {
                 let keys = format_keys(different);
                 Err(CliError::new(Exit::Data, format!("the cluster differs in {keys}: see above")))
             }
-            _ if self.summary.is_empty() && !self.args.allow_empty => Err(CliError::new(
+            _ if self.displaced > 0 && !self.args.allow_repeats => Err(CliError::new(
                 Exit::Data,
-                "the source has no records: check the program that has written it, or the \
-                 database and --match; if that is right, add --allow-empty",
+                format!(
+                    "keys are repeated with other values, which drops {} of the records: choose a \
+                     --key-column that is unique, in a table of Cassandra or DynamoDB the whole \
+                     primary key as in owner,id; if that loss is right, add --allow-repeats",
+                    HumanCount(self.displaced)
+                ),
             )),
+            _ if self.summary.imported + self.summary.kept == 0 && !self.args.allow_empty => {
+                let cause = match self.summary.expired {
+                    0 => {
+                        "the source has no records: check the program that has written it, or the \
+                          database and --match"
+                    }
+                    _ => {
+                        "all records have expired: check their lifetimes and the age of the source"
+                    }
+                };
+                Err(CliError::new(
+                    Exit::Data,
+                    format!("{cause}; if that is right, add --allow-empty"),
+                ))
+            }
             _ => Ok(()),
         };
         (self.summary, result)
     }
+}
+
+fn describe_spill_error(error: &std::io::Error) -> CliError {
+    CliError::local("cannot look for repeated keys with a temporary file in TMPDIR", error)
 }

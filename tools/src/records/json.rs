@@ -10,7 +10,37 @@ use serde::Deserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::names::MAX_COLUMNS;
 use super::record::{ENTRY_BYTES, NAME_BYTES, quote};
+
+pub const ENDS_EARLY: &str = "the JSON ends early: check that the file is complete";
+
+pub type Members<'a> = Vec<(String, &'a RawValue)>;
+
+pub fn list_members(text: &str) -> Result<Members<'_>, String> {
+    let mut members = Vec::new();
+    visit_members(text, |name, value| {
+        if members.len() == MAX_COLUMNS {
+            return Err(format!("the object has over {MAX_COLUMNS} members: write one per key"));
+        }
+        members.push((name.to_owned(), value));
+        Ok(())
+    })?;
+    Ok(members)
+}
+
+/// The array of the converted elements.
+pub fn convert_array(
+    text: &str,
+    convert: impl Fn(&str) -> Result<String, String>,
+) -> Result<String, String> {
+    let mut elements = String::new();
+    visit_elements(text, |element| {
+        elements += &(convert(element)? + ",");
+        Ok(())
+    })?;
+    Ok(format!("[{}]", elements.trim_end_matches(',')))
+}
 
 /// Unlike a map, retains repeated names and every digit of a number.
 pub fn visit_members<'a>(
@@ -78,7 +108,7 @@ impl<'a, F: FnMut(&str, &'a RawValue) -> Result<(), String>> Visitor<'a> for &mu
 
 fn describe_error(error: &serde_json::Error) -> String {
     if error.is_eof() {
-        return "the JSON ends early: check that the file is complete".to_owned();
+        return ENDS_EARLY.to_owned();
     }
     format!("invalid JSON: {error}").replace(" at line 1 column ", " at byte ")
 }

@@ -1,6 +1,9 @@
 //! The settings of a keyspace that change what a record means.
 
+use std::time::Duration;
+
 use coronet_net::client::{Client, RequestOptions};
+use coronet_net::text::parse_lifetime;
 
 use crate::common::exit::CliError;
 
@@ -10,6 +13,10 @@ pub struct KeyspaceRules {
 }
 
 impl KeyspaceRules {
+    pub fn parse_ttl(&self) -> Option<Duration> {
+        self.ttl.as_deref().and_then(parse_lifetime)
+    }
+
     pub async fn fetch(client: &Client, options: &RequestOptions) -> Result<Self, CliError> {
         let keyspaces = client.keyspaces().await?;
         let keyspace = keyspaces.iter().find(|keyspace| keyspace.id == client.keyspace_id());

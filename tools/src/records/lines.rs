@@ -10,14 +10,26 @@ use crate::common::exit::{CliError, Exit};
 
 const CHUNK_BYTES: usize = 128 << 10;
 
-const OTHER_FORMATS: [(&[u8], &str); 7] = [
+const RDB: &str = "a dump of Redis: start a Redis with it, and import redis://HOST";
+const COMMANDS: &str =
+    "commands of Redis: run them in a Redis with `redis-cli --pipe`, and import redis://HOST";
+const RDBTOOLS: &str = "the JSON of rdbtools, which has no types or lifetimes: start a Redis with \
+                        the .rdb file, and import redis://HOST";
+
+const OTHER_FORMATS: [(&[u8], &str); 13] = [
     (b"\xff\xfe\0\0", "UTF-32: save it as UTF-8"),
     (b"\0\0\xfe\xff", "UTF-32: save it as UTF-8"),
     (b"\x1f\x8b", "compressed: pipe it through `gzip -dc`"),
     (b"\x28\xb5\x2f\xfd", "compressed: pipe it through `zstd -dc`"),
     (b"PK\x03\x04", "a workbook or ZIP archive: save it as CSV, or unpack it"),
     (b"\xd0\xcf\x11\xe0", "a workbook: save it as CSV"),
-    (b"REDIS0", "a dump of Redis: start a Redis with it, and import redis://HOST"),
+    (b"REDIS0", RDB),
+    (b"VALKEY0", RDB),
+    (b"*2\r\n$", COMMANDS),
+    (b"*3\r\n$", COMMANDS),
+    (b"[{\r\n\"", RDBTOOLS),
+    (b"[{\n\"", RDBTOOLS),
+    (b"$ion_1_0", "Amazon Ion: export the table as DynamoDB JSON"),
 ];
 
 pub fn fail_at(line: u64, cause: impl Display) -> CliError {
@@ -116,10 +128,12 @@ impl Lines {
                     continue;
                 }
                 ([], InputState::Malformed) => {
-                    let cause = format!(
-                        "the text is not {}: name its encoding, as in --encoding windows-1252",
-                        self.decoder.encoding().name()
-                    );
+                    let advice = match self.current().trim_start().starts_with("{\"db\":") {
+                        true => "it has binary values of Redis, so import redis://HOST",
+                        false => "name its encoding, as in --encoding windows-1252",
+                    };
+                    let cause =
+                        format!("the text is not {}: {advice}", self.decoder.encoding().name());
                     return Err(fail_at(self.number, cause));
                 }
                 ([], InputState::Ended) => 0,

@@ -7,6 +7,8 @@ use crate::common::exit::CliError;
 
 pub enum Outcome {
     Imported,
+    /// Imported, where a guarded import has found the same record.
+    Rewritten,
     Kept,
     Expired,
     /// A comparison has found this.
@@ -16,8 +18,8 @@ pub enum Outcome {
 pub enum StoreError {
     /// Concerns only this record.
     Rejected(String),
-    /// A guarded import has found another value.
-    Occupied,
+    /// A guarded import would change a key that has a value, in this way.
+    Occupied(&'static str),
     Failed(CliError),
 }
 

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use coronet_net::TypedValue;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// What a node adds to each entry of a typed value, and to each name in its path.
 pub const ENTRY_BYTES: usize = 21;
@@ -46,6 +47,21 @@ pub enum Origin {
 }
 
 impl Record {
+    /// Of the values with their types and lifetimes.
+    pub fn hash_content(&self) -> u64 {
+        self.values.iter().fold(0, |hash, value| {
+            let (kind, time) = match value.lifetime {
+                Lifetime::OfKeyspace => (0, Duration::ZERO),
+                Lifetime::Unlimited => (1, Duration::ZERO),
+                Lifetime::Until(time) => (2, time),
+                Lifetime::Remaining(ttl, _) => (3, ttl),
+            };
+            let hash = xxh3_64_with_seed(&[kind, value.content.is_typed().into()], hash);
+            let hash = xxh3_64_with_seed(&time.as_millis().to_le_bytes(), hash);
+            xxh3_64_with_seed(&value.content.encode(), hash)
+        })
+    }
+
     pub fn estimate_bytes(&self) -> usize {
         let values = self.values.iter().map(|value| match &value.content {
             Content::Plain(bytes) => size_of::<Value>() + bytes.len(),

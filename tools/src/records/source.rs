@@ -6,9 +6,10 @@ use std::io::{self, IsTerminal, Read};
 use indicatif::ProgressBar;
 
 use super::args::{Format, ImportArgs};
+use super::foreign::{cassandra, table_csv};
 use super::lines::Lines;
 use super::queue::Sender;
-use super::{csv, jsonl, redis_source};
+use super::{csv, json_file, redis_source};
 use crate::common::exit::CliError;
 
 /// JSON spends up to 6 bytes on a byte of the value; the rest is for the key and other fields.
@@ -27,16 +28,23 @@ pub fn read_source(
     let max_bytes = MAX_LINE_FACTOR * max_value.max(1 << 20);
     let mut lines = Lines::new(open_input(args, bar)?, args.encoding, max_bytes)?;
     lines.advance_to_text()?;
+    if cassandra::is_confirmation(lines.current()) {
+        lines.advance_to_text()?;
+    }
     if lines.current().is_empty() {
         return Ok(());
+    }
+    if cassandra::is_select_json(lines.current()) {
+        return cassandra::read_select_json(&mut lines, args, queue);
     }
     let is_json = match args.shared.find_format(&args.source) {
         Some(format) => format == Format::Jsonl,
         None => args.columns.is_empty() && lines.current().trim_start().starts_with(['{', '[']),
     };
-    match is_json {
-        true => jsonl::read_records(&mut lines, args, queue),
-        false => csv::read_records(&mut lines, args, queue),
+    match args.from {
+        _ if is_json => json_file::read_records(&mut lines, args, queue),
+        Some(exporter) => table_csv::read_rows(&mut lines, exporter, args, queue),
+        None => args.refuse_db().and_then(|()| csv::read_records(&mut lines, args, queue)),
     }
 }
 

@@ -15,19 +15,11 @@ use super::compare::Comparison;
 use super::keyspace::KeyspaceRules;
 use super::outcome::{Outcome, StoreError};
 use super::record::{Content, Record, Value};
+use super::repeats::Predecessor;
 use crate::common::exit::CliError;
 use crate::common::interrupt;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// Whether this import has stored an earlier record of a key.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Predecessor {
-    None,
-    Stored,
-    /// The import has more keys than it remembers.
-    Unknown,
-}
 
 pub struct Store<'a> {
     client: &'a Client,
@@ -74,6 +66,9 @@ impl<'a> Store<'a> {
         record.values.retain(|value| !self.clock.has_expired(value));
         // The boxes keep the future of a plain value small.
         if record.values.is_empty() {
+            if predecessor == Predecessor::Rewritten {
+                return Err(StoreError::Occupied("has expired, and deletes its key"));
+            }
             Box::pin(self.remove_predecessor(&record.key, predecessor)).await?;
             return Ok(Outcome::Expired);
         }
@@ -81,12 +76,17 @@ impl<'a> Store<'a> {
             record.values.drain(..record.values.len() - 1);
         }
         self.check_limits(&record).map_err(StoreError::Rejected)?;
-        if self.is_guarded && predecessor != Predecessor::Stored {
-            Box::pin(self.refuse_replacement(&record)).await?;
-        }
         record.values.sort_by_key(|value| !value.content.is_typed());
+        let is_rewrite = self.is_guarded
+            && predecessor != Predecessor::Stored
+            && Box::pin(self.refuse_change(&record)).await?;
+        let outcome = self.write_values(&record).await?;
+        Ok(if is_rewrite { Outcome::Rewritten } else { outcome })
+    }
+
+    async fn write_values(&self, record: &Record) -> Result<Outcome, StoreError> {
         match &record.values[..] {
-            _ if self.args.is_read_only() => Box::pin(self.inspect_key(&record)).await,
+            _ if self.args.is_read_only() => Box::pin(self.inspect_key(record)).await,
             [value @ Value { content: Content::Plain(bytes), .. }] if !self.args.keep_existing => {
                 let put = async |options| {
                     // Replaces the key even where blind writes become siblings.
@@ -97,18 +97,21 @@ impl<'a> Store<'a> {
                 self.has_written.set(true);
                 Ok(Outcome::Imported)
             }
-            _ => Box::pin(self.write_whole(&record)).await,
+            _ => Box::pin(self.write_whole(record)).await,
         }
     }
 
     fn compare(&self) -> Comparison<'_> {
-        Comparison { client: self.client, clock: &self.clock, has_ttl: self.rules.ttl.is_some() }
+        Comparison { client: self.client, clock: &self.clock, keyspace_ttl: self.rules.parse_ttl() }
     }
 
-    async fn refuse_replacement(&self, record: &Record) -> Result<(), StoreError> {
-        match self.compare().has_other_value(record, &self.build_options(Quorum::MAJORITY)).await {
-            Ok(false) => Ok(()),
-            Ok(true) => Err(StoreError::Occupied),
+    /// Returns whether the key has the record already.
+    async fn refuse_change(&self, record: &Record) -> Result<bool, StoreError> {
+        match self.compare().find_difference(record, &self.build_options(Quorum::MAJORITY)).await {
+            Ok(None) => Ok(true),
+            Ok(Some(difference)) => {
+                difference.describe_change().map_or(Ok(false), |it| Err(StoreError::Occupied(it)))
+            }
             Err(error) => {
                 let error = CliError::from(error);
                 let text =
@@ -122,7 +125,7 @@ impl<'a> Store<'a> {
         let (client, options) = (self.client, self.build_options(Quorum::MAJORITY));
         if self.args.compare {
             let difference = self.compare().find_difference(record, &options).await?;
-            return Ok(difference.map_or(Outcome::Imported, Outcome::Different));
+            return Ok(difference.map_or(Outcome::Imported, |it| Outcome::Different(it.describe())));
         }
         let is_kept =
             self.args.keep_existing && client.get_with(&record.key, &options).await?.exists();

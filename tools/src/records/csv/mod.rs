@@ -3,16 +3,20 @@
 mod row;
 
 use super::args::ImportArgs;
-use super::fields::{FIELDS, Field, Fields, find_field};
+use super::fields::{FIELDS, Field, Fields};
+use super::foreign::cassandra::{has_csv_escapes, is_hex_blob};
 use super::lines::{Lines, fail_at};
+use super::names::{MissingNames, TABLE_ADVICE, find_field};
 use super::queue::Sender;
 use super::record::{Origin, Record, quote};
 use crate::common::exit::CliError;
-use row::{Cell, Row};
+pub use row::{Cell, Quoting, Row};
 
 const DELIMITERS: &[u8] = b",;\t|";
 const MAX_TITLE_LINES: usize = 50;
+const MAX_TITLE_CHARS: usize = 1 << 16;
 const OPEN_QUOTE: &str = "a quote is not closed: close it, and check that the file is complete";
+const CASSANDRA_ADVICE: &str = "add --from cqlsh or --from dsbulk";
 
 struct Header {
     delimiter: u8,
@@ -27,7 +31,8 @@ pub fn read_records(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Res
         true => find_header(lines, args, queue)?,
         false => build_given_header(lines, args)?,
     };
-    let mut row = Row::new(header.delimiter);
+    let mut row = Row::new(header.delimiter, Quoting::Doubled);
+    let mut is_first = true;
     while !lines.current().is_empty() {
         let line = lines.number();
         read_row(lines, &mut row)?;
@@ -36,6 +41,9 @@ pub fn read_records(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Res
         if cells.iter().map(|cell| cell.text.trim()).eq(header.columns.iter().map(|it| &*it.0)) {
             queue.send_note(format!("line {line}: skipped a repetition of the header"))?;
         } else if !cells.iter().all(is_blank) {
+            if std::mem::take(&mut is_first) {
+                header.refuse_blobs(&cells, args).map_err(|cause| fail_at(line, cause))?;
+            }
             let record = match is_cut {
                 true => Err("the last row ends early: check that the file is complete".into()),
                 false => header.parse_record(&cells, args),
@@ -62,23 +70,30 @@ fn is_blank(cell: &Cell<'_>) -> bool {
 }
 
 /// An error ends the import, because the start of the next row is unknown.
-fn read_row(lines: &mut Lines, row: &mut Row) -> Result<(), CliError> {
+pub fn read_row(lines: &mut Lines, row: &mut Row) -> Result<(), CliError> {
     let line = lines.number();
     row.clear();
-    while !row.push_line(lines.current()).map_err(|cause| fail_at(line, cause))? {
-        lines.advance()?;
-        if lines.current().is_empty() || row.raw_bytes() > lines.max_bytes() {
-            return Err(fail_at(line, OPEN_QUOTE));
+    let cause = loop {
+        match row.push_line(lines.current()) {
+            Ok(true) => return Ok(()),
+            Ok(false) => lines.advance()?,
+            Err(cause) => break cause,
         }
-    }
-    Ok(())
+        if lines.current().is_empty() || row.raw_bytes() > lines.max_bytes() {
+            break OPEN_QUOTE.to_owned();
+        }
+    };
+    Err(match row.has_backslash_quote() {
+        true => fail_at(line, format!("{cause}; if Cassandra wrote \\\", just {CASSANDRA_ADVICE}")),
+        false => fail_at(line, cause),
+    })
 }
 
 /// The cells of a line, for each delimiter with which it is a valid row.
-fn split_line(line: &str, args: &ImportArgs) -> Vec<(u8, Vec<String>)> {
+pub fn split_line(line: &str, quoting: Quoting, args: &ImportArgs) -> Vec<(u8, Vec<String>)> {
     let delimiters = args.shared.delimiter.as_ref().map_or(DELIMITERS, std::slice::from_ref);
     let splits = delimiters.iter().filter_map(|&delimiter| {
-        let mut row = Row::new(delimiter);
+        let mut row = Row::new(delimiter, quoting);
         row.push_line(line).ok().filter(|is_complete| *is_complete)?;
         Some((delimiter, row.list_cells().iter().map(|cell| cell.text.to_owned()).collect()))
     });
@@ -92,31 +107,44 @@ fn has_key_and_value(names: &[String], args: &ImportArgs) -> bool {
 
 fn find_header(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Result<Header, CliError> {
     let first_line = lines.number();
-    let mut notes = Vec::new();
-    while !lines.current().is_empty() && notes.len() <= MAX_TITLE_LINES {
+    let mut titles = Vec::<(u64, String)>::new();
+    while !lines.current().is_empty() && titles.len() <= MAX_TITLE_LINES {
         let line = lines.number();
-        let splits = split_line(lines.current(), args);
+        let splits = split_line(lines.current(), Quoting::Doubled, args);
         if let Some((delimiter, names)) = splits.iter().find(|it| has_key_and_value(&it.1, args)) {
             let header = Header::new(*delimiter, names, args).map_err(|e| fail_at(line, e))?;
-            if header.is_padded {
-                notes.push(format!("line {line}: the header is padded; trimming unquoted cells"));
+            if let Some((number, text)) = titles.iter().find(|it| header.is_like_row(&it.1)) {
+                let cause = format!(
+                    "{} looks like a row, but the header is in line {line}, as after sorting: move \
+                     the header to the top, or remove this line if it is a title",
+                    quote(text.trim())
+                );
+                return Err(fail_at(*number, cause));
             }
-            notes.into_iter().try_for_each(|note| queue.send_note(note))?;
+            for (number, text) in titles {
+                let title = quote(text.trim());
+                queue.send_note(format!("line {number}: skipped {title} above the header"))?;
+            }
+            if header.is_padded {
+                queue.send_note(format!(
+                    "line {line}: the header is padded; trimming unquoted cells"
+                ))?;
+            }
             lines.advance_to_text()?;
             return Ok(header);
         }
         if is_cut_within_quotes(lines.current()) {
             return Err(fail_at(line, OPEN_QUOTE));
         }
-        let title = quote(lines.current().trim());
-        notes.push(format!("line {line}: skipped {title} above the header"));
+        titles.push((line, lines.current().chars().take(MAX_TITLE_CHARS).collect()));
         lines.advance_to_text()?;
     }
     let cause = format!(
-        "found no header with the columns {} and {}: use --key-column and --value-column for \
-         other names, --columns key,value without a header, or --delimiter",
-        quote(&args.key_column),
-        quote(&args.value_column)
+        "found no header with the columns {} and {}: {TABLE_ADVICE}; otherwise move the header to \
+         the top, use --key-column and --value-column for other names, --columns key,value \
+         without a header, or --delimiter",
+        quote(args.key_name()),
+        quote(args.value_name())
     );
     Err(fail_at(first_line, cause))
 }
@@ -129,7 +157,7 @@ fn build_given_header(lines: &Lines, args: &ImportArgs) -> Result<Header, CliErr
     if !has_key_and_value(&args.columns, args) {
         return Err(CliError::usage("--columns lacks the key or the value: write key,value"));
     }
-    let mut splits = split_line(lines.current(), args);
+    let mut splits = split_line(lines.current(), Quoting::Doubled, args);
     splits.retain(|(_, cells)| cells.len() > 1);
     match (args.shared.delimiter, &splits[..]) {
         (Some(delimiter), _) | (None, &[(delimiter, _)]) => {
@@ -141,6 +169,9 @@ fn build_given_header(lines: &Lines, args: &ImportArgs) -> Result<Header, CliErr
 
 impl Header {
     fn new(delimiter: u8, names: &[String], args: &ImportArgs) -> Result<Header, String> {
+        let mut missing = MissingNames::new(args);
+        names.iter().for_each(|name| missing.remove(name));
+        missing.check()?;
         let mut columns = Vec::new();
         for name in names.iter().map(|name| name.trim()) {
             let field = if name.is_empty() { None } else { find_field(name, args)? };
@@ -153,7 +184,64 @@ impl Header {
         Ok(Header { delimiter, columns, is_padded })
     }
 
+    /// A title is a comment, or has one cell. A spreadsheet adds empty cells to it; then only its
+    /// capital and its spaces tell it from a key with an empty value.
+    fn is_like_row(&self, line: &str) -> bool {
+        let mut row = Row::new(self.delimiter, Quoting::Doubled);
+        if line.starts_with("# ") || line.starts_with("sep=") {
+            return false;
+        }
+        if row.push_line(line) != Ok(true) {
+            return line.as_bytes().contains(&self.delimiter);
+        }
+        let cells = row.list_cells();
+        let filled = Vec::from_iter(cells.iter().filter(|cell| !is_blank(cell)));
+        match filled[..] {
+            [] => false,
+            [only] => {
+                let text = only.text.trim();
+                cells.len() > 1 && (text.starts_with(char::is_lowercase) || !text.contains(' '))
+            }
+            _ => true,
+        }
+    }
+
+    /// The key and the value, unless an option or a column says how they are written.
+    fn list_undeclared<'a>(
+        &self,
+        cells: &[Cell<'a>],
+        args: &ImportArgs,
+    ) -> impl Iterator<Item = (&'static str, &'a str)> {
+        let is_declared =
+            self.columns.iter().any(|it| matches!(it.1, Some(Field::Encoding | Field::Type)));
+        let parts = self.columns.iter().zip(cells).filter_map(|((_, field), cell)| match field {
+            Some(Field::Key) => Some(("key", cell.text)),
+            Some(Field::Value) => Some(("value", cell.text)),
+            _ => None,
+        });
+        parts.filter(move |(part, _)| !is_declared && args.find_encoding(part).is_none())
+    }
+
+    /// A column of blobs has one in its first row, too.
+    fn refuse_blobs(&self, cells: &[Cell<'_>], args: &ImportArgs) -> Result<(), String> {
+        let blobs =
+            Vec::from_iter(self.list_undeclared(cells, args).filter(|it| is_hex_blob(it.1)));
+        let parts = Vec::from_iter(blobs.iter().map(|(part, _)| *part)).join(",");
+        blobs.first().map_or(Ok(()), |(_, text)| {
+            let text = quote(text);
+            Err(format!("{text} can be a blob or text: add --hex {parts} or --text {parts}"))
+        })
+    }
+
     fn parse_record(&self, cells: &[Cell<'_>], args: &ImportArgs) -> Result<Record, String> {
+        let escaped = self.list_undeclared(cells, args).find(|(_, text)| has_csv_escapes(text));
+        if let Some((part, text)) = escaped {
+            return Err(format!(
+                "{} has escapes as Cassandra's tools write them: {CASSANDRA_ADVICE}, or keep the \
+                 backslashes with --text {part}",
+                quote(text)
+            ));
+        }
         let mut fields = Fields::default();
         for (index, cell) in cells.iter().enumerate() {
             match self.columns.get(index) {

@@ -8,7 +8,7 @@ fn untidy_file_gives_the_result_of_a_clean_one() {
     let (_scratch, node) = start_node();
     let csv = "key,value\n007,Zoë\nb,'tis\n";
     let jsonl = "{\"key\":\"007\",\"value\":\"Zoë\"}\n{\"key\":\"b\",\"value\":\"'tis\"}\n";
-    let files: [(&str, Vec<u8>); 13] = [
+    let files: [(&str, Vec<u8>); 15] = [
         ("", csv.replace('\n', "\r").replace(',', "|").into()),
         ("", format!("\u{feff}{csv}").replace('\n', "\r\n").into()),
         ("", format!("\u{feff}{csv}").encode_utf16().flat_map(u16::to_be_bytes).collect()),
@@ -17,6 +17,8 @@ fn untidy_file_gives_the_result_of_a_clean_one() {
         ("", "sep=;\n\"Stock, May\n;;\n;Value;KEY;\n\n;Zoë;007;\n;;;\n;'tis;b\n".into()),
         ("", csv.replace(',', " , ").into()),
         ("", csv.repeat(2).into()),
+        ("", format!("[{}]", jsonl.replacen('\n', ",", 1)).into()),
+        ("", jsonl.replace('{', "{\n  ").replace(',', ",\n  ").into()),
         ("--encoding latin-1", b"key,value\n007,Zo\xeb\nb,'tis".into()),
         ("--hex value", b"key,value\n007,0x5a6fc3ab\nb,27746973\n".into()),
         ("--hex key,value", b"key,value\n0x303037,0X5A6FC3AB\n0x62,0x27746973\n".into()),
@@ -54,7 +56,7 @@ fn unclear_input_is_reported_with_line_and_cause() {
         (b"key,value,expires_at\na,1,2100-01-02 00:00:00\n", "not a time with a zone"),
         (b"key,value,type\na,1.23E+15,counter\n", "line 2: \"1.23E+15\""),
         (b"PK\x03\x04", "a workbook"),
-        (b"[\n{}]", "line 1: JSON Lines has one object per line"),
+        (b"[\n{},\n{\"key\":", "line 3: the JSON ends early"),
         (br#"{"key":"a","value":1,"value":2}"#, "line 1: \"value\" appears twice"),
         (br#"{"key":"a","value":null}"#, "line 1: the value is missing"),
         (br#"{"key":"a","value":{"b":[]},"type":"map"}"#, "line 1: an empty set"),
@@ -79,6 +81,41 @@ fn exported_text_is_marked_and_returns_with_or_without_the_mark() {
     for saved in [csv.replace("\n\"'", "\n\"").replace(",\"'", ",\""), csv] {
         import(addr, "", saved, 0);
         assert_eq!(export_sorted(addr, ""), before);
+    }
+}
+
+#[test]
+fn no_separator_uncovers_a_formula() {
+    let (_scratch, node) = start_node();
+    let records = r#"{"key":"k;=1","value":"x;=1+1;"}
+        {"key":"b","value":"x, +1|@A1;\"-1\t=1"}
+        {"key":"c","value":{"=1":-1,"a;=1":["+1","=1"]},"type":"map"}
+        {"key":"d","value":[{"value":"x;=1"},{"value":"x,=1"}],"type":"siblings"}"#;
+    import(&node.addr, "", records, 0);
+    for format in ["--format csv", "--format tsv", "--delimiter ;"] {
+        let csv = run_line(&node.addr, &format!("export {format}"));
+        for cell in csv.split([',', ';', '\t', '|', '\n']) {
+            let start = cell.trim_start_matches(['"', ' ']);
+            assert!(!start.starts_with(['=', '+', '-', '@']), "{cell} in {csv}");
+        }
+        assert_contains(&import(&node.addr, "--compare", csv, 0), "matched 4 keys");
+    }
+    let of_earlier_release = "key,value,encoding\n\"k;=1\",\"'x;=1+1;\",apostrophe\n";
+    import(&node.addr, "--compare", of_earlier_release, 0);
+}
+
+#[test]
+fn rows_above_the_header_are_no_title() {
+    let (_scratch, node) = start_node();
+    let rows =
+        ["apple,1", "Apple,", "green tea,", ",1", "apple,\"two\nlines\"", "Prices\ngreen tea,1"];
+    for above in rows {
+        let text = import(&node.addr, "", format!("{above}\nkey,value\nmilk,4\n"), 8);
+        assert_contains(&text, "looks like a row");
+    }
+    assert_eq!(run_line(&node.addr, "ls"), "");
+    for title in ["Prices", "Prices of May,\n,", "# stock, May"] {
+        import(&node.addr, "", format!("{title}\nkey,value\nmilk,4\n"), 0);
     }
 }
 

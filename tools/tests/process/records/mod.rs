@@ -3,6 +3,7 @@
 mod clusters;
 mod cost;
 mod files;
+mod foreign;
 mod moving;
 mod refusals;
 mod sources;
@@ -152,7 +153,7 @@ fn last_record_of_a_key_stays_unless_existing_keys_are_kept() {
     let (_scratch, node) = start_node();
     let addr = &node.addr;
     let rows = "key,value,type\na,1,counter\na,2,counter\nb,1,counter\nb,last,\n";
-    assert_contains(&import(addr, "", rows, 0), "line 5: \"b\" is repeated");
+    assert_contains(&import(addr, "--allow-repeats", rows, 0), "line 5: \"b\" is repeated");
     assert_contains(&import(addr, "--keep-existing", "key,value\na,x\nc,y", 0), "1 existing kept");
     assert_contains(&import(addr, "--dry-run", "key,value\nb,x", 0), "checked 1 key");
     let values = ["a", "b", "c"].map(|key| run_line(addr, &format!("get {key}")));
@@ -227,9 +228,9 @@ fn expired_record_removes_only_an_earlier_record() {
         "key,value,type,expires_at\na,1,,\nb,1,counter,\na,2,,@\nb,2,,@\nold,2,,@\nold,3,,@\n";
     let rows = rows.replace('@', "2001-01-01T00:00:00Z");
     for flags in ["--keep-existing", "--dry-run"] {
-        import(addr, flags, &rows, 0);
+        import(addr, &format!("{flags} --allow-repeats"), &rows, 0);
         assert_eq!(run_line(addr, "ls --sorted"), "a\nb\nold\n");
     }
-    assert_contains(&import(addr, "", &rows, 0), "3 repeated, 4 already expired");
+    assert_contains(&import(addr, "--allow-repeats", &rows, 0), "3 repeated, 4 already expired");
     assert_eq!(run_line(addr, "ls"), "old\n");
 }

@@ -11,7 +11,7 @@ use crate::{expect_failure, run_line, split_words, start_node};
 fn source_without_records_is_no_success() {
     let (scratch, node) = start_node();
     let addr = &node.addr;
-    for input in ["", "\n\n", "\u{feff}", "key,value\n"] {
+    for input in ["", "\n\n", "\u{feff}", "key,value\n", "[]", "{\"Items\":[]}"] {
         for flags in ["", "--compare", "--dry-run", "--keep-existing"] {
             assert_contains(&import(addr, flags, input, 8), "--allow-empty");
         }
@@ -43,8 +43,80 @@ fn other_value_is_replaced_only_with_consent() {
     run_line(addr, &format!("{line} --yes"));
     assert_eq!(run_line(addr, "get 007"), "other");
     fs::write(&file, "key,value\n007,other\nnewer,1\nnewer,2\n").unwrap();
-    run_line(addr, &line);
+    run_line(addr, &format!("{line} --allow-repeats"));
     assert_eq!(run_line(addr, "get newer"), "2");
+}
+
+#[test]
+fn lifetime_or_siblings_change_only_with_consent() {
+    let (scratch, node) = start_node();
+    let addr = &node.addr;
+    let stored = r#"{"key":"a","value":"1"}
+        {"key":"b","value":"1","ttl":"1h"}
+        {"key":"c","type":"siblings","value":[{"value":"1"},{"value":"2"}]}"#;
+    for _ in 0..2 {
+        import_as_given(addr, "", stored, 0);
+    }
+    let file = scratch.path().join("records.jsonl");
+    let same = r#"{"key":"a","value":"1"}"#;
+    for (records, change) in [
+        (r#"{"key":"a","value":"1","ttl":"1h"}"#, "changes the lifetime"),
+        (r#"{"key":"b","value":"1"}"#, "changes the lifetime"),
+        (r#"{"key":"b","value":"1","ttl":"2h"}"#, "changes the lifetime"),
+        (r#"{"key":"a","type":"siblings","value":[{"value":"1"},{"value":"2"}]}"#, "replaces"),
+        (r#"{"key":"c","type":"siblings","value":[{"value":"2"},{"value":"1"}]}"#, "newest"),
+        (&format!("{same}\n{}", same.replace('1', "2")), "line 2 replaces"),
+        (&format!("{same}\n{}", same.replace('}', ",\"expires_at\":1000000000}")), "deletes"),
+    ] {
+        fs::write(&file, records).unwrap();
+        expect_failure(addr, &format!("import {} --allow-repeats", file.display()), 2, change);
+        assert_contains(&import_as_given(addr, "--allow-repeats", records, 2), change);
+    }
+    import(addr, "--compare", stored, 0);
+
+    run_line(addr, "keyspace create k --ttl 1h");
+    for _ in 0..2 {
+        import_as_given(addr, "--keyspace k", "key,value,ttl\na,1,never\nb,1,\n", 0);
+    }
+    import_as_given(addr, "--keyspace k", "key,value\na,1\n", 2);
+    for _ in 0..2 {
+        import_as_given(addr, "--keyspace k", "key,value,type\nc,1,counter\n", 0);
+    }
+}
+
+#[test]
+fn record_that_is_lost_to_a_repeated_key_is_no_success() {
+    let (_scratch, node) = start_node();
+    let json = "{\"key\":\"a\",\"value\":1}\n{\"key\":\"a\",\"value\":2}";
+    for file in ["key,value\na,1\nb,1\na,2\n", "key,value,ttl\na,1,\na,1,1h\n", json] {
+        for flags in ["", "--dry-run", "--keep-existing"] {
+            assert_contains(&import(&node.addr, flags, file, 8), "drops 1 of the records");
+        }
+        import(&node.addr, "--allow-repeats", file, 0);
+    }
+    assert_contains(&import(&node.addr, "", "key,value\na,1\na,1\n", 0), "1 repeated");
+}
+
+#[test]
+fn selection_that_matches_nothing_is_no_success() {
+    let (scratch, node) = start_node();
+    let addr = &node.addr;
+    let file = scratch.path().join("all.jsonl");
+    let export = format!("export {}", file.display());
+    fs::write(&file, "older").unwrap();
+    expect_failure(addr, &export, 8, "the keyspace has no keys");
+    for input in ["key,value\na,1\n", r#"{"key":"a","value":1}"#] {
+        for option in ["--ignore-columns", "--expiry-column", "--key-column", "--value-column"] {
+            import(addr, &format!("{option} absent"), input, 8);
+        }
+    }
+    let expired = "key,value,expires_at\na,1,2001-01-01T00:00:00Z\n";
+    assert_contains(&import(addr, "", expired, 8), "all records have expired");
+    run_line(addr, "put a 1");
+    expect_failure(addr, &format!("{export} --prefix b"), 8, "no key begins with \"b\"");
+    assert_eq!(fs::read(&file).unwrap(), b"older");
+    run_line(addr, &format!("{export} --prefix b --allow-empty"));
+    assert_eq!(fs::read(&file).unwrap(), b"");
 }
 
 #[test]
