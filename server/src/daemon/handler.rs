@@ -37,6 +37,12 @@ impl ConnectionHandler for CoreHandler {
         self.core.on_end_of_input(conn);
     }
 
+    fn on_closed_while_paused(&self, conn: ConnId) {
+        if let Some(shard) = self.core.shard() {
+            shard.on_closed_while_paused(conn);
+        }
+    }
+
     fn disconnect(&self, conn: ConnId) {
         self.core.disconnect(conn);
     }

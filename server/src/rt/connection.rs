@@ -65,7 +65,7 @@ pub(super) struct Connection {
     pub(super) output_pending: bool,
     /// The handler buffers input until the send in flight completes.
     pub(super) is_reading_ahead: bool,
-    /// The connection is in the list of those that may stall.
+    /// The connection is in the list of the paused clients.
     pub(super) is_watched: bool,
     /// The peer closed its sending side.
     pub(super) input_ended: bool,
@@ -183,12 +183,8 @@ impl Connection {
         (!self.paused && !has_unread_replies) || self.is_reading_ahead
     }
 
-    /// Whether the node reads from this client only after the client has read.
-    pub(super) fn can_stall(&self) -> bool {
-        !self.can_accept_input()
-            && self.is_sending()
-            && self.kind.is_client()
-            && self.stage == Stage::Open
+    pub(super) fn is_paused_client(&self) -> bool {
+        !self.can_accept_input() && self.kind.is_client() && self.stage == Stage::Open
     }
 
     /// The previous send must have completed.

@@ -32,6 +32,9 @@ pub trait ConnectionHandler: 'static {
     /// and then sets [`OutputState::close_after`].
     fn on_end_of_input(&self, _conn: ConnId) {}
 
+    /// A client that is not being read has closed its sending side. May be called repeatedly.
+    fn on_closed_while_paused(&self, _conn: ConnId) {}
+
     /// The connection is closed; its output is lost.
     fn disconnect(&self, conn: ConnId);
 

@@ -19,7 +19,7 @@ use super::core::{Core, Envelope};
 use super::listener::Listener;
 use super::ring::{Completion, Ring};
 use super::serve::{ConnectionHandler, NetStats, ServeOptions};
-use super::stall::{PIPELINE_TIMEOUT, READ_AHEAD_DELAY, measure_stall};
+use super::stall::{PIPELINE_TIMEOUT, READ_AHEAD_DELAY, has_peer_closed, measure_stall};
 use crate::node::ConnId;
 use rests::Rests;
 
@@ -62,7 +62,7 @@ pub(super) struct Sockets {
     moving: Vec<ConnId>,
     /// The connections that have a deadline, so that a tick need not visit all.
     closing: Vec<ConnId>,
-    /// The clients that may stall, each once.
+    /// The paused clients, each once. They may stall or close, and no receive would tell.
     watched: Vec<ConnId>,
     /// The clients that have found no receive buffer in this turn. The kernel serves receives in their
     /// order, so these start again after those of peers, on whose messages the admitted work depends.
@@ -399,7 +399,7 @@ impl Sockets {
                 return;
             }
         };
-        if !wants_input && !connection.is_watched && connection.can_stall() {
+        if !wants_input && !connection.is_watched && connection.is_paused_client() {
             connection.is_watched = true;
             self.watched.push(id);
         }
@@ -487,7 +487,7 @@ impl Sockets {
             handler.tick();
         }
         for id in std::mem::take(&mut self.watched) {
-            self.resolve_stall(core, id);
+            self.check_paused_client(core, id);
         }
         let now = Instant::now();
         for id in std::mem::take(&mut self.closing) {
@@ -499,17 +499,22 @@ impl Sockets {
         }
     }
 
-    /// Reads on if the client sends its whole pipeline before it reads a reply.
-    fn resolve_stall(&mut self, core: &Core, id: ConnId) {
+    /// Reports a close, and reads on if the client sends its whole pipeline before it reads a reply.
+    fn check_paused_client(&mut self, core: &Core, id: ConnId) {
         let Some(connection) = find_connection(&mut self.connections, id) else { return };
         connection.is_watched = false;
-        let Some(handler) = self.handler.as_ref().filter(|_| connection.can_stall()) else {
+        let Some(handler) = self.handler.as_ref().filter(|_| connection.is_paused_client()) else {
             return;
         };
-        let stall = measure_stall(connection.fd());
-        connection.is_reading_ahead = stall >= READ_AHEAD_DELAY && handler.admit_read_ahead(id);
-        if !connection.is_reading_ahead && stall >= PIPELINE_TIMEOUT {
-            handler.refuse_pipeline(id);
+        if has_peer_closed(connection.fd()) {
+            handler.on_closed_while_paused(id);
+        }
+        if connection.is_sending() {
+            let stall = measure_stall(connection.fd());
+            connection.is_reading_ahead = stall >= READ_AHEAD_DELAY && handler.admit_read_ahead(id);
+            if !connection.is_reading_ahead && stall >= PIPELINE_TIMEOUT {
+                handler.refuse_pipeline(id);
+            }
         }
         self.reconcile_connection(core, id);
     }

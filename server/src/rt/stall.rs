@@ -1,5 +1,5 @@
 //! Detects a client that waits to send requests while the node waits to send replies, and one that
-//! has left before the node has accepted it.
+//! has left while the node does not read it.
 
 use std::os::fd::RawFd;
 use std::time::Duration;
@@ -26,6 +26,10 @@ pub(super) fn is_given_up(socket: RawFd) -> bool {
         .is_some_and(|info| info.tcpi_state != ESTABLISHED && to_silence(&info) > MAX_UNREAD_TIME)
 }
 
+pub(super) fn has_peer_closed(socket: RawFd) -> bool {
+    describe_socket(socket).tcpi_state > ESTABLISHED
+}
+
 fn to_silence(info: &libc::tcp_info) -> Duration {
     Duration::from_millis(info.tcpi_last_data_sent.into())
 }
@@ -36,14 +40,16 @@ fn describe_unread(socket: RawFd) -> Option<libc::tcp_info> {
     let mut unread: libc::c_int = 0;
     // SAFETY: FIONREAD writes one int. After a failure it stays 0.
     unsafe { libc::ioctl(socket, libc::FIONREAD, &raw mut unread) };
-    if unread == 0 {
-        return None;
-    }
+    (unread > 0).then(|| describe_socket(socket))
+}
+
+#[allow(unsafe_code)]
+fn describe_socket(socket: RawFd) -> libc::tcp_info {
     // SAFETY: plain data, for which all zeros is valid.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut len = size_of_val(&info) as libc::socklen_t;
     let into = (&raw mut info).cast();
     // SAFETY: the kernel writes at most `len` bytes. After a failure they stay 0.
     unsafe { libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, into, &raw mut len) };
-    Some(info)
+    info
 }

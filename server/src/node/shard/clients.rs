@@ -39,6 +39,11 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.intake.on_end_of_input(conn);
     }
 
+    /// The client has closed its sending side, and the shell has not passed all of its input yet.
+    pub fn on_closed_while_paused(&self, conn: ConnId) {
+        self.inner.intake.on_closed_while_paused(conn);
+    }
+
     /// The connection has closed; replies to its requests in flight are dropped.
     pub fn disconnect(&self, conn: ConnId) {
         self.inner.connections.remove_connection(conn);

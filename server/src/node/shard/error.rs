@@ -84,6 +84,13 @@ impl RequestError {
         )
     }
 
+    pub(super) fn client_gone() -> Self {
+        Self::new(
+            ErrorCode::DeadlineExceeded,
+            "the client has closed its side of the connection: keep it open until the reply",
+        )
+    }
+
     pub(super) fn from_damaged_object(error: &ObjectError) -> Self {
         let text = format!("{error}; check the disks of the key's replicas");
         Self::new(ErrorCode::Corruption, text)

@@ -8,6 +8,7 @@ use coronet_net::front_end::FrontEnd;
 use coronet_net::{ErrorCode, ReplyHeader};
 
 use super::access::{ClientSession, PendingLogin};
+use super::departure::Departure;
 use super::explain::PendingExplanation;
 use super::holdup::Holdup;
 use super::in_flight::InFlight;
@@ -55,6 +56,7 @@ pub(in crate::node::shard) struct Connection {
     pub is_closing: bool,
     /// The client has closed its sending side.
     pub has_ended: bool,
+    departure: Departure,
     /// The core to which this connection moves.
     pub hand_over: Option<CoreId>,
     /// The connection is in the queue of changes.
@@ -96,6 +98,7 @@ impl Connection {
             pending_login: None,
             is_closing: false,
             has_ended: false,
+            departure: Departure::new(now),
             hand_over: None,
             is_dirty: false,
             sending_bytes: 0,
@@ -135,6 +138,22 @@ impl Connection {
     #[inline]
     pub fn is_redis(&self) -> bool {
         self.front_end.as_ref().is_some_and(|front_end| front_end.is_redis())
+    }
+
+    /// The client has closed its sending side, though some of its input may be unread.
+    pub fn record_close(&mut self) {
+        self.departure.record_close();
+    }
+
+    /// Bytes have arrived or left. Call it before `sending_bytes` changes.
+    #[inline]
+    pub fn record_traffic(&mut self, now: Nanos) {
+        self.departure.record_traffic(now, self.sending_bytes > 0);
+    }
+
+    #[inline]
+    pub fn is_client_gone(&self, now: Nanos) -> bool {
+        self.departure.is_gone(now, self.sending_bytes > 0)
     }
 
     /// Whether the client still has to log in. Its first error then closes the connection.

@@ -1,10 +1,10 @@
 //! The client connections of a data core, and what is recorded about their requests.
 //!
 //! [`Connections`] owns the open connections (`table`), each a `connection` with its `input`, its
-//! requests `in_flight` and its `timeouts`. It also owns their logins (`access`), the results that
-//! their MULTI_GETs have collected (`batches`), the load shedder, the `monitor` and the
-//! explanations (`explain`). It admits requests and sends their replies (`reply`), also through
-//! `proxies`, and executes none. Of the store it knows only the keyspaces.
+//! requests `in_flight`, its `timeouts` and its client's `departure`. It also owns their logins
+//! (`access`), the results that their MULTI_GETs have collected (`batches`), the load shedder, the
+//! `monitor` and the explanations (`explain`). It admits requests and sends their replies (`reply`),
+//! also through `proxies`, and executes none. Of the store it knows only the keyspaces.
 //!
 //! Invariants: a pending request counts as in flight until it has its reply or its connection
 //! closes. The buffers of all connections together are bounded, if necessary by an eviction.
@@ -12,6 +12,7 @@
 mod access;
 mod batches;
 mod connection;
+mod departure;
 mod explain;
 mod holdup;
 mod in_flight;
@@ -231,6 +232,7 @@ impl<E: NodeEnv> Connections<E> {
 
     pub fn on_output_sent(&self, id: ConnId) {
         if let Some(mut conn) = self.table.get(id) {
+            conn.record_traffic(self.context.env().now());
             conn.sending_bytes = 0;
             self.table.count_buffers(&mut conn);
         }

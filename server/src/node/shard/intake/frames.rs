@@ -246,6 +246,9 @@ impl<E: NodeEnv> Intake<E> {
             conn.is_closing |= conn.is_anonymous();
             return reply.write_error(&error, &mut conn.output);
         }
+        if frame.header.op.is_write() && conn.is_client_gone(now) {
+            return reply.write_error(&RequestError::client_gone(), &mut conn.output);
+        }
         match Request::decode(frame, self.context.wire_limits()) {
             Err(error) => {
                 count(&self.context.counters().protocol_errors);

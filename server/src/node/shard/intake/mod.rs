@@ -129,6 +129,7 @@ impl<E: NodeEnv> Intake<E> {
         self.stalls.detect(now);
         let Some(mut conn) = self.connections.table().get(id) else { return };
         add(&self.context.counters().bytes_received, bytes.len() as u64);
+        conn.record_traffic(now);
         conn.input.record_arrival(now);
         conn.input.record_upload_progress(bytes.len(), now);
         conn.is_held = !self.startup.is_over();
@@ -240,9 +241,16 @@ impl<E: NodeEnv> Intake<E> {
         table.get(id).is_none_or(|conn| conn.is_paused(table.current_limits()))
     }
 
+    pub fn on_closed_while_paused(&self, id: ConnId) {
+        if let Some(mut conn) = self.connections.table().get(id) {
+            conn.record_close();
+        }
+    }
+
     pub fn on_end_of_input(&self, id: ConnId) {
         if let Some(mut conn) = self.connections.table().get(id) {
             conn.has_ended = true;
+            conn.record_close();
             self.connections.table().mark_dirty(&mut conn, id);
         }
     }
@@ -259,6 +267,9 @@ impl<E: NodeEnv> Intake<E> {
         conn.input.record_progress(now);
         if let Some(front_end) = &mut conn.front_end {
             self.resp.count_commands(front_end);
+        }
+        if conn.sending_bytes > 0 || into.len() > before {
+            conn.record_traffic(now);
         }
         conn.sending_bytes = into.len() - before;
         self.connections.table().count_buffers(&mut conn);

@@ -276,3 +276,23 @@ fn mget_of_more_than_64_mib_is_refused_and_the_connection_serves_on() {
     );
     assert!(mget(2).starts_with("*2\r\n$16384\r\n"));
 }
+
+#[test]
+fn flushdb_of_a_client_that_has_closed_its_side_stops_after_a_silence() {
+    for (silence_millis, reply, size) in [(0, "+OK", ":0\r\n"), (300, "-BUSY", ":1\r\n")] {
+        let node = TestNode::new(2);
+        let (flusher, other) = (node.connect_redis(0), node.connect_redis(0));
+        other.exchange_text("SET old v\r\n");
+        flusher.send_bytes(b"FLUSHDB\r\n");
+        flusher.core().on_end_of_input(flusher.id);
+        node.advance_time(Duration::from_millis(silence_millis));
+        let mut replies = String::new();
+        for _ in 0..100 {
+            while node.deliver_messages() {}
+            node.advance_time(Duration::from_millis(1));
+            replies += str::from_utf8(&flusher.take().0).unwrap();
+        }
+        assert!(replies.starts_with(reply), "{replies}");
+        assert_eq!(other.exchange_text("DBSIZE\r\n"), size);
+    }
+}
