@@ -16,4 +16,5 @@ mod http;
 mod openapi;
 mod peer;
 mod resp;
+mod resp_node_state;
 mod text;

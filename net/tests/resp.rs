@@ -301,6 +301,45 @@ fn commands_of_a_refused_transaction_are_not_executed() {
 }
 
 #[test]
+fn transaction_on_several_keys_is_refused_unless_it_is_harmless_to_repeat_as_a_whole() {
+    let execute = |commands: &str| {
+        Node::new().send_bytes(format!("MULTI,{commands},EXEC,").replace(',', "\r\n"))
+    };
+    for (commands, reason) in [
+        ("EVAL x 1 a,EVAL x 1 b", "its EVAL is an increment, a condition, a script"),
+        ("EVALSHA x 1 a,EVALSHA x 1 b", "its EVALSHA is"),
+        ("GET a,DEL a,GET b", "its DEL changes what its earlier GET has found"),
+        ("MGET a b,MSET a 0 b 0", "MSET changes what its earlier MGET"),
+        ("SINTER a b,SREM b x", "SREM changes what its earlier SINTER"),
+        ("HGET a f,HSET a f 1,SET b 1", "HSET changes what its earlier HGET"),
+        ("EVAL_RO x 1 a,DEL a b", "DEL changes what its earlier EVAL_RO"),
+        ("GET a,EXPIRE a 0,SET b 1", "EXPIRE changes what its earlier GET"),
+        ("GETEX a EXAT 1,SET b 1", "GETEX changes"),
+        ("TTL a,EXPIRE a 9,SET b 1", "EXPIRE changes what its earlier TTL"),
+        ("EXPIRE a 9,SADD a x,SET b 1", "SADD changes what its earlier EXPIRE"),
+        ("SADD a x,EXPIRE a 9,SREM a x,SADD a y,GET b", "SADD changes what its earlier EXPIRE"),
+        ("KEYS *,DEL a", "DEL changes what its earlier KEYS"),
+        ("GET a,FLUSHDB", "FLUSHDB changes what its earlier GET"),
+    ] {
+        let replies = execute(commands);
+        assert!(
+            replies.contains("-EXECABORT") && replies.contains(reason),
+            "{commands}: {replies}"
+        );
+    }
+    for commands in [
+        "MSET a 1 b 2,EXPIRE a 9,EXPIRE b 9,MGET a b",
+        "GET a,EXPIRE a 9,GETEX b EX 9,SET c 1",
+        "SADD a x,EXPIRE a 9,SADD a y,EXPIRE a 9,SREM a z,SCARD a,GET b",
+        "DEL a,GET a,SET a 1,SET b 1",
+        "EVAL_RO x 1 a,EVAL_RO x 1 b",
+        "SET a 1,FLUSHDB,SET b 1,DBSIZE",
+    ] {
+        assert!(!execute(commands).contains("EXECABORT"), "{commands}");
+    }
+}
+
+#[test]
 fn confirmations_of_a_pipelined_transaction_leave_with_its_result_but_no_other_reply_waits() {
     let whole = "MULTI\r\nINCR k\r\nEXEC\r\n";
     for (input, early) in [

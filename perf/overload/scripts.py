@@ -64,7 +64,7 @@ def repeat_script(source: str, key: str, end: float) -> float:
         while True:
             start = time.monotonic()
             client.sendall(encode("EVAL", source, "1", key))
-            if not (reply := client.recv(4096)).startswith((b"-UNSUPPORTED", b"-BUSY")):
+            if not (reply := client.recv(4096)).startswith((b"-UNSUPPORTED", b"-LOADING BUSY")):
                 sys.exit(reply.decode())
             if (now := time.monotonic()) >= end:
                 return now - start

@@ -28,7 +28,7 @@ use http::HttpConnection;
 pub use resp::errors::describe_error;
 use resp::{NodeState, RespConnection};
 pub use resp::{find_database, is_database, script, view};
-use view::{CommandCounts, FindView, Refusals};
+use view::{CommandCounts, FindView, NodeView, Refusals};
 
 /// Most requests that are translated before the first is executed.
 const MAX_GROUP_REQUESTS: usize = 16;
@@ -201,9 +201,9 @@ impl FrontEnd {
     }
 
     /// The connection is one of a Redis cluster client, which can be redirected.
-    pub fn serve_cluster_client(&mut self) {
+    pub fn serve_cluster_client(&mut self, view: &NodeView) {
         if let Connection::Resp(resp) = &mut self.connection {
-            resp.is_cluster_client = true;
+            resp.serve_cluster_client(view);
         }
     }
 

@@ -10,7 +10,7 @@ use coronet_ring::rpc::RespAddress;
 use toml::Value;
 
 use super::setting::Setting;
-use super::value::read_text;
+use super::value::{read_text, read_word};
 use super::{Config, PeerAddress};
 use crate::node::RespSettings;
 
@@ -53,7 +53,7 @@ fn set_choice(
     words: [&str; 2],
     chosen: &str,
 ) -> Result<(), String> {
-    let word = value.as_str().filter(|word| words.contains(word));
+    let word = Some(read_word(value)).filter(|word| words.contains(&word.as_str()));
     *field = word.ok_or_else(|| format!("must be {:?} or {:?}", words[0], words[1]))? == chosen;
     Ok(())
 }
@@ -68,10 +68,10 @@ pub(super) const CONSISTENCY: Setting = Setting::new("resp.consistency", |config
 );
 
 pub(super) const TRANSACTIONS: Setting = Setting::new("resp.transactions", |config, value| {
-    config.resp.transactions = match value.as_str() {
-        Some("atomic") => Transactions::Atomic,
-        Some("repeatable") => Transactions::Repeatable,
-        Some("all") => Transactions::All,
+    config.resp.transactions = match read_word(value).as_str() {
+        "atomic" => Transactions::Atomic,
+        "repeatable" => Transactions::Repeatable,
+        "all" => Transactions::All,
         _ => return Err(r#"must be "atomic", "repeatable" or "all""#.to_owned()),
     };
     Ok(())
@@ -144,6 +144,8 @@ pub(crate) fn build_first_view(
         me,
         is_standalone: !config.cluster.is_clustered(),
         serving: config.resp.has_discovery.then_some(serving),
+        shares_version: 0,
+        are_shares_settled: true,
         parting: Vec::new(),
         targets: BTreeSet::new(),
         port: config.resp.advertise_address.as_ref().map_or(listening.port(), PeerAddress::port),

@@ -26,14 +26,19 @@ impl RespNode {
         RespNode { node, port, _dir: dir }
     }
 
+    fn connect(&self) -> TcpStream {
+        let stream = TcpStream::connect((self.node.addr.ip(), self.port)).unwrap();
+        stream.set_read_timeout(Some(PROCESS_TIMEOUT)).unwrap();
+        stream
+    }
+
     /// In the replies a space stands for a line break.
     fn exchange_text(&self, commands: &str) -> String {
-        let mut stream = TcpStream::connect((self.node.addr.ip(), self.port)).unwrap();
-        stream.set_read_timeout(Some(PROCESS_TIMEOUT)).unwrap();
-        stream.write_all(commands.as_bytes()).unwrap();
-        stream.shutdown(Shutdown::Write).unwrap();
+        let mut stream = self.connect();
+        stream.write_all(format!("{commands}QUIT\n").as_bytes()).unwrap();
         let mut replies = String::new();
         stream.read_to_string(&mut replies).unwrap();
+        let replies = replies.strip_suffix("+OK\r\n").unwrap();
         let explanation = " Operation against a key holding the wrong kind of value";
         replies.replace("\r\n", " ").replace(explanation, "")
     }
@@ -192,11 +197,10 @@ fn empty_key_is_absent_and_cannot_be_written() {
         ("SUNION '' s", "*1 $1 x"),
         ("SINTER s ''", "*0"),
         ("SDIFF '' s", "*0"),
-        ("DEL '' a s", ":2"),
     ];
-    for script in [&misses[..], &mixed] {
-        check_pipeline(&node, script);
-        check_transaction(&node, script);
+    let deletion = [("DEL '' a s", ":2")];
+    for check in [check_pipeline, check_transaction] {
+        [&misses[..], &mixed, &deletion].iter().for_each(|script| check(&node, script));
     }
     check_pipeline(&node, &[("RENAME '' a", "-ERR no such key")]);
     for write in ["SET '' 1", "MSET a 1 '' 1", "INCR ''", "SETNX '' 1", "RENAME a ''"] {
@@ -273,6 +277,42 @@ fn transaction_runs_only_if_its_watched_key_is_unchanged() {
         let replies = node.exchange_text(&format!("WATCH k\n{between}\nMULTI\nINCR k\nEXEC\n"));
         assert!(replies.trim_end().ends_with(end), "{between}: {replies}");
     }
+}
+
+/// The node reads nothing while it runs the transaction, which would list ten million keys.
+#[test]
+fn long_transaction_stops_when_its_client_has_left() {
+    const ROUNDS: usize = 2500;
+    let node = RespNode::start_with(&[("CORONET_RESP_TRANSACTIONS", "all")]);
+    let values = String::from_iter((0..4000).map(|key| format!(" {key} v")));
+    check_pipeline(&node, &[(&format!("MSET{values}"), "+OK")]);
+    let mut stream = node.connect();
+    let commands = "DBSIZE\nSET k v\n".repeat(ROUNDS);
+    stream.write_all(format!("MULTI\n{commands}").as_bytes()).unwrap();
+    stream.read_exact(&mut vec![0; "+OK\r\n".len() + 2 * ROUNDS * "+QUEUED\r\n".len()]).unwrap();
+    stream.write_all(b"EXEC\nSET late v\n").unwrap();
+    // By its reply, the node has paused the first client.
+    node.exchange_text("PING\n");
+    stream.shutdown(Shutdown::Write).unwrap();
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).unwrap();
+    assert_eq!(replies.matches("the client has closed its side").count(), 2, "{replies:.200}");
+    check_pipeline(&node, &[("EXISTS late", ":0")]);
+}
+
+#[test]
+fn words_of_settings_have_any_letter_case() {
+    let node = RespNode::start_with(&[
+        ("CORONET_RESP_CONSISTENCY", "Ordered"),
+        ("CORONET_RESP_DATABASES", "AS_DEFINED"),
+        ("CORONET_RESP_DISCOVERY", "None"),
+        ("CORONET_RESP_SCRIPTS", "OFF"),
+        ("CORONET_RESP_TRANSACTIONS", "ALL"),
+        ("CORONET_CORES_CONTROL", "Shared:1"),
+    ]);
+    check_transaction(&node, &[("INCR a", ":1"), ("INCR b", ":1")]);
+    assert!(node.exchange_text("CLUSTER SLOTS\n").contains("resp.discovery is off"));
+    assert!(node.exchange_text("EVAL return 0\n").contains("there are no scripts"));
 }
 
 #[test]

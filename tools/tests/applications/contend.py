@@ -157,7 +157,7 @@ def check_library(name: str, command: str, nodes: Nodes) -> list[str]:
             assert clients[0].call(verb, f"{name}:{verb}:alone") == 1, f"{verb} of {name} fails without a rival"
         # Libraries only probe for CLIENT MAINT_NOTIFICATIONS, which Valkey lacks too.
         texts = (text for _, text in relay.failures if "MAINT_NOTIFICATIONS" not in text)
-        refusals = {text for text in texts if text.startswith("UNSUPPORTED")}
+        refusals = {text for text in texts if text.removeprefix("LOADING ").startswith("UNSUPPORTED")}
         return [*refusals, *contest.find_violations(clients[0], relay.failures)]
 
 

@@ -1,4 +1,4 @@
-"""The Lock of redis-py, django-redis or limits with default settings, for contend.py."""
+"""The Lock of redis-py, django-redis, django-valkey or limits with default settings, for contend.py."""
 
 import socket
 import sys
@@ -8,6 +8,7 @@ from functools import cache
 
 import limits
 import redis
+import valkey
 from django.conf import settings
 from django.core.cache import caches
 
@@ -16,7 +17,8 @@ URL = f"redis://127.0.0.1:{redis_port}"
 LIFETIME_SECONDS = 3600
 Verbs = dict[str, Callable[[str], int]]
 
-settings.configure(CACHES={"default": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": URL}})
+BACKEND = "django_valkey.cache.ValkeyCache" if library == "django-valkey" else "django_redis.cache.RedisCache"
+settings.configure(CACHES={"default": {"BACKEND": BACKEND, "LOCATION": URL}})
 
 
 def open_redis_py() -> Verbs:
@@ -30,7 +32,7 @@ def open_redis_py() -> Verbs:
     return {"lock": lambda key: find_lock(key).acquire(blocking=False), "unlock": unlock}
 
 
-def open_django_redis() -> Verbs:
+def open_django_cache() -> Verbs:
     return {"count": lambda key: caches["default"].incr(key, ignore_key_check=True)}
 
 
@@ -49,11 +51,11 @@ def serve(verbs: Verbs) -> None:
     for verb, key in map(str.split, control):
         try:
             answer = str(int(verbs[verb](key)))
-        except redis.RedisError as error:
+        except (redis.RedisError, valkey.ValkeyError) as error:
             answer = f"{type(error).__name__}: {error}"
         print(answer, file=control, flush=True)
 
 
-open_library = {"redis-py": open_redis_py, "django-redis": open_django_redis, "limits": open_limits}[library]
+open_library = {"redis-py": open_redis_py, "limits": open_limits}.get(library, open_django_cache)
 for _ in range(int(clients)):
     threading.Thread(target=serve, args=[open_library()]).start()

@@ -105,8 +105,8 @@ class Commands(unittest.TestCase):
 
 
 class DjangoRedis(unittest.TestCase):
-    def test_increments_need_no_scripts_and_raise_without_a_majority(self) -> None:
-        with Nodes(3, resp_scripts="off") as nodes, ThreadPoolExecutor(12) as pool:
+    def test_increments_raise_without_a_majority_or_scripts(self) -> None:
+        with Nodes(3) as nodes, ThreadPoolExecutor(12) as pool:
             stores = [RedisCache(f"redis://127.0.0.1:{port}", {}) for port in nodes.ports]
             self.assertRaises(ValueError, stores[0].incr, "visits")
             stores[0].set("visits", 0, 9000)
@@ -118,7 +118,11 @@ class DjangoRedis(unittest.TestCase):
             self.assertEqual([stores[1].incr("new", 0.5), stores[1].incr("new")], [7.5, 8.5])
             for port in nodes.ports[1:]:
                 nodes.stop(port, signal.SIGKILL)
-            self.assertRaises(redis.BusyLoadingError, stores[0].incr, "visits")
+            self.assertRaisesRegex(redis.BusyLoadingError, "NOREPLICAS|INDOUBT", stores[0].incr, "visits")
+        with Nodes(1, resp_scripts="off") as nodes:
+            store = RedisCache(f"redis://127.0.0.1:{nodes.ports[0]}", {})
+            store.set("visits", 0)
+            self.assertRaisesRegex(redis.BusyLoadingError, "resp.scripts", store.incr, "visits")
 
 
 if __name__ == "__main__":

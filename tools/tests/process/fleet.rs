@@ -23,11 +23,17 @@ struct Fleet {
 }
 
 impl Fleet {
+    /// No client has asked for the slots yet.
     fn start() -> (Fleet, Vec<Server>) {
         let [clients, peers, resp, http] = [(); 4].map(|()| find_free_addresses());
         let fleet = Fleet { dir: tempfile::tempdir().unwrap(), clients, peers, resp, http };
         let nodes = Vec::from_iter((0..3).map(|host| fleet.start_node(host, "disk")));
-        fleet.wait_for_shares(0..3, 3);
+        for resp in &fleet.resp[..3] {
+            let mut redis = connect(resp);
+            wait_until("the node knows the shares", || {
+                send::<String>(&mut redis, "CLUSTER INFO").unwrap().contains("cluster_size:3")
+            });
+        }
         let mut redis = connect(&fleet.resp[0]);
         for key in 0..KEYS {
             wait_until("the key is set", || {
@@ -120,16 +126,39 @@ fn cluster_clients_see_each_key_once_and_follow_a_node_that_joins_and_leaves() {
     run_line(&fleet.clients[0], &format!("cluster commit --wait --leave {}", fleet.clients[3]));
     let others = BTreeSet::from_iter(fleet.clients[..3].iter().cloned().map(Some));
     wait_until("the node sends all clients away", || fleet.list_redirections(3) == others);
-    assert_eq!(send(&mut connect(&fleet.clients[3]), "DBSIZE"), Ok(0));
+    let mut stale = connect(&fleet.clients[3]);
+    assert_eq!(scan_keys(&mut stale).len(), KEYS);
+    assert_eq!(send::<usize>(&mut stale, "DBSIZE").unwrap_err().code(), Some("CLUSTERDOWN"));
+    assert_eq!(send(&mut stale, "DBSIZE"), Ok(0));
 
     fleet.wait_for_shares(0..3, 3);
     send::<()>(&mut shares[0], "FLUSHALL").unwrap();
-    assert!((1..KEYS).contains(&send(&mut single, "DBSIZE").unwrap()));
+    assert_eq!(send(&mut single, "DBSIZE"), Ok(0));
     send::<()>(&mut single, "SELECT 2").unwrap();
     send::<()>(&mut single, "SET other v").unwrap();
     send::<()>(&mut single, "FLUSHALL").unwrap();
     assert_eq!(send(&mut single, "DBSIZE"), Ok(0));
     assert_eq!(send(&mut connect(&fleet.resp[1]), "DBSIZE"), Ok(0));
+}
+
+#[test]
+fn cluster_client_that_has_missed_the_return_of_a_node_misses_no_key() {
+    let (fleet, mut nodes) = Fleet::start();
+    nodes.pop().unwrap().kill9();
+    fleet.wait_for_shares(0..2, 2);
+    let connect_all = || [0, 1].map(|host| connect(&fleet.clients[host]));
+    let mut early = connect_all();
+    let _returned = fleet.start_node(2, "disk");
+    fleet.wait_for_shares(0..3, 3);
+    // A client may connect to a node only when it needs it.
+    for known in [&mut early, &mut connect_all()] {
+        assert_eq!(BTreeSet::from_iter(known.iter_mut().flat_map(scan_keys)).len(), KEYS);
+        let listed = known.iter_mut().flat_map(|it| send::<Vec<String>>(it, "KEYS *").unwrap());
+        assert_eq!(BTreeSet::from_iter(listed).len(), KEYS);
+        assert_eq!(send::<usize>(&mut known[0], "DBSIZE").unwrap_err().code(), Some("CLUSTERDOWN"));
+    }
+    early.iter_mut().for_each(|it| send::<()>(it, "FLUSHDB").unwrap());
+    assert_eq!(send(&mut connect(&fleet.resp[0]), "DBSIZE"), Ok(0));
 }
 
 #[test]

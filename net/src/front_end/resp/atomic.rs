@@ -27,7 +27,6 @@ pub(super) enum WriteReply {
     Ok,
     /// The result of a mutation, or else 1; 0 if the condition failed.
     Number,
-    NumberOrNull,
     OldValue,
 }
 
@@ -133,12 +132,8 @@ impl AtomicWrite {
                 encoder.write_optional(old);
             }
             (Ok(_), WriteReply::Ok) => encoder.write_simple("OK"),
-            (Ok(number), WriteReply::Number | WriteReply::NumberOrNull) => {
-                encoder.write_integer(number)
-            }
-            (Err(StepError::ConditionFailed), WriteReply::Ok | WriteReply::NumberOrNull) => {
-                encoder.write_null()
-            }
+            (Ok(number), WriteReply::Number) => encoder.write_integer(number),
+            (Err(StepError::ConditionFailed), WriteReply::Ok) => encoder.write_null(),
             (Err(StepError::ConditionFailed), WriteReply::Number) => encoder.write_integer(0),
             (Err(StepError::NotInteger), _) => encoder.write_error(INTEGER_ERROR),
             (Err(StepError::Overflow), _) => encoder.write_error(OVERFLOW_ERROR),
@@ -178,8 +173,6 @@ pub(super) struct BatchTask {
     pub(super) is_transaction: bool,
     /// Until the batch has been sent again.
     pub(super) key: Option<Vec<u8>>,
-    /// A word before the errors of the node, except for a missing right.
-    pub(super) error_prefix: Option<&'static str>,
     /// The replies before EXEC, if the client has not awaited them. They leave with the result, which
     /// saves both sides a packet.
     pub(super) confirmations: Vec<u8>,
@@ -197,7 +190,6 @@ impl BatchTask {
             now,
             is_transaction: true,
             key: None,
-            error_prefix: None,
             confirmations: Vec::new(),
         }
     }

@@ -1,7 +1,7 @@
 //! CLUSTER: shows the serving nodes as primaries with equal shares of the slots.
 //!
 //! The slots only spread the requests of clients. Any node serves any key, so nodes need not agree.
-//! A cluster client is redirected only to tell it of a change, and lists the keys of one share.
+//! A cluster client is redirected only to tell it of a change.
 
 use super::arguments::Arguments;
 use super::reply::Encoder;
@@ -13,32 +13,8 @@ const SLOTS: usize = 16_384;
 /// A node with its first and its last slot.
 type Range<'a> = (&'a Endpoint, [i64; 2]);
 
-/// The slots of the node at `index` of `count`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Share {
-    pub(super) index: usize,
-    pub(super) count: usize,
-}
-
-impl Share {
-    pub(super) const WHOLE: Share = Share { index: 0, count: 1 };
-
-    /// `None` if other nodes have all slots.
-    pub(super) fn of(view: &NodeView) -> Option<Share> {
-        let Some(nodes) = view.serving.as_ref().filter(|nodes| !nodes.is_empty()) else {
-            return Some(Share::WHOLE);
-        };
-        let index = nodes.iter().position(|it| it.node == view.me.node)?;
-        Some(Share { index, count: nodes.len() })
-    }
-
-    pub(super) fn has_key(self, key: &[u8]) -> bool {
-        self.count == 1 || find_owner(compute_slot(key), self.count) == self.index
-    }
-}
-
 /// The last of `count` nodes whose share starts at or before the slot.
-fn find_owner(slot: usize, count: usize) -> usize {
+pub(super) fn find_owner(slot: usize, count: usize) -> usize {
     ((slot + 1) * count - 1) / SLOTS
 }
 
@@ -169,7 +145,7 @@ fn format_state(me: &Endpoint, nodes: &[Range<'_>]) -> String {
 }
 
 /// CRC-16/XMODEM of the key, or of its tag in braces.
-fn compute_slot(key: &[u8]) -> usize {
+pub(super) fn compute_slot(key: &[u8]) -> usize {
     let rest = key.splitn(2, |byte| *byte == b'{').nth(1).unwrap_or_default();
     let end = rest.iter().position(|byte| *byte == b'}').filter(|end| *end > 0);
     let mut crc = 0_u16;

@@ -1,9 +1,10 @@
 //! FLUSHDB and FLUSHALL: lists a page of keys, deletes them, and continues with the next page.
+//!
+//! Each node deletes all keys, also for a cluster client, which may not know all nodes.
 
 use coronet_ring::KeyspaceId;
 use coronet_ring::consensus::Condition;
 
-use super::cluster::Share;
 use super::errors::{describe_invalid_reply, format_error};
 use super::key_writes::KeyWrites;
 use super::reply::Encoder;
@@ -19,7 +20,6 @@ const MAX_PENDING_DELETIONS: usize = 128;
 pub(super) struct FlushTask {
     /// Never empty; the last one is being emptied. Only the first must exist.
     databases: Vec<(KeyspaceId, Option<KeyOrder>)>,
-    share: Share,
     /// The keys of the page whose deletion has not started.
     keys: Vec<Vec<u8>>,
     key_bytes: usize,
@@ -31,10 +31,9 @@ pub(super) struct FlushTask {
 }
 
 impl FlushTask {
-    pub(super) fn new(databases: Vec<(KeyspaceId, Option<KeyOrder>)>, share: Share) -> Self {
+    pub(super) fn new(databases: Vec<(KeyspaceId, Option<KeyOrder>)>) -> Self {
         FlushTask {
             databases,
-            share,
             keys: Vec::new(),
             key_bytes: 0,
             cursor: Vec::new(),
@@ -98,8 +97,7 @@ impl FlushTask {
     fn add_page(&mut self, body: &[u8]) {
         match ListPage::decode(body) {
             Ok(page) => {
-                let own = page.entries().filter(|entry| self.share.has_key(entry.key));
-                self.keys = own.map(|entry| entry.key.to_vec()).collect();
+                self.keys = page.entries().map(|entry| entry.key.to_vec()).collect();
                 self.key_bytes = self.keys.iter().map(Vec::len).sum();
                 self.cursor = page.cursor().to_vec();
             }

@@ -85,16 +85,6 @@ impl Command<'_> {
             )
     }
 
-    /// Whether sending the command twice leaves the same data as sending it once.
-    pub(super) fn is_repeatable(&self) -> bool {
-        match self {
-            Command::Conditional { .. } | Command::Rename { .. } | Command::Rewrite { .. } => false,
-            Command::Put { context, .. } => context.is_empty(),
-            Command::Script(script) => script.key.is_none(),
-            _ => self.key_use() != KeyUse::Increment,
-        }
-    }
-
     /// How the command uses each of its keys.
     pub(super) fn key_use(&self) -> KeyUse {
         match self {

@@ -1,10 +1,10 @@
 //! KEYS, which collects its whole reply and so has limits.
 
-use super::cluster::Share;
 use super::errors::{describe_invalid_reply, format_error};
 use super::glob;
 use super::reply::Encoder;
 use super::requests::Requests;
+use super::share::Share;
 use crate::codec::{ListBody, ListPage, Request};
 use crate::limits::MAX_LIST_PAGE_ENTRIES;
 use crate::{ReplyFrame, Status};

@@ -18,6 +18,7 @@ pub(super) struct MutateTask {
     /// An encoded [`Mutation`].
     pub(super) mutation: Vec<u8>,
     pub(super) key_use: KeyUse,
+    pub(super) is_removal: bool,
     can_change_type: bool,
     reply: WriteReply,
 }
@@ -35,6 +36,7 @@ impl MutateTask {
             key: key.to_vec(),
             mutation: mutation.encode(),
             key_use,
+            is_removal: mutation.is_removal(),
             can_change_type,
             reply,
         }

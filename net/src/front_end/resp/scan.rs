@@ -15,13 +15,13 @@ use std::collections::BTreeMap;
 use coronet_ring::placement::table::MAX_NODES;
 use coronet_ring::{PartitionId, key_hash};
 
-use super::cluster::Share;
 use super::command::ScanOptions;
 use super::data_types::describe_type;
 use super::errors::{describe_invalid_reply, format_error};
 use super::glob;
 use super::reply::Encoder;
 use super::requests::Requests;
+use super::share::Share;
 use super::task::find_newest_sibling;
 use crate::codec::{Cursor, GetReply, ListBody, ListPage, Request};
 use crate::{Quorum, ReplyFrame, Status};

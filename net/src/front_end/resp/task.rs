@@ -348,12 +348,6 @@ impl Task {
             (Task::Keys(keys), _) => keys.write_reply(encoder),
             (Task::Scan(scan), _) => scan.write(encoder),
             (Task::Select(select), _) => select.write_reply(last, encoder),
-            (Task::Batch(batch), Status::Error(code))
-                if let Some(prefix) = batch.error_prefix
-                    && code != ErrorCode::Denied =>
-            {
-                encoder.write_error(&format!("{prefix} {}", format_error(code, last.body)));
-            }
             (Task::Script(script), _) => script.write_reply(last, encoder),
             (_, Status::Error(code)) => encoder.write_error(&format_error(code, last.body)),
             (Task::Read(reply), _) => match GetReply::decode(last.body) {

@@ -15,6 +15,7 @@ use super::command::{Command, ManyKeys, ReadReply};
 use super::data_types::TypedCommand;
 use super::decode::{decode_command, find_name};
 use super::key_by_key::KeyByKey;
+use super::repetition::check_repetition;
 use super::reply::Encoder;
 use super::script::Caller;
 use super::session::Session;
@@ -72,10 +73,6 @@ pub(super) struct Transaction {
     /// Its only command is a script, which is atomic by itself.
     is_lone_script: bool,
     needs_runner: bool,
-    /// The script, while all commands call the same one: such calls are independent.
-    only_script: Option<Vec<u8>>,
-    /// The first command that must not be applied twice.
-    unrepeatable: Option<&'static str>,
     watched: Option<Box<WatchedKey>>,
 }
 
@@ -153,14 +150,6 @@ impl Transaction {
             && self.commands.is_empty()
             && self.watched.is_none();
         self.needs_runner |= command.is_some_and(Command::needs_runner);
-        let source =
-            if let Some(Command::Script(script)) = command { script.find_source() } else { None };
-        match self.commands.is_empty() {
-            true => self.only_script = source.map(<[u8]>::to_vec),
-            false => _ = self.only_script.take_if(|only| Some(&only[..]) != source),
-        }
-        self.unrepeatable =
-            self.unrepeatable.or(command.filter(|it| !it.is_repeatable()).map(|_| name));
         match command {
             Some(command) if command.is_barrier() => self.scope = Scope::SeveralKeys,
             Some(command) => command.for_each_key(|key| match &self.scope {
@@ -182,7 +171,7 @@ impl Transaction {
         now: u64,
     ) -> Result<&mut KeyByKey, String> {
         if matches!(self.phase, Phase::Queuing) {
-            self.check_scope(allowed)?;
+            self.check_scope(allowed, now)?;
             let run = KeyByKey::new(std::mem::take(&mut self.commands), max_value_bytes, now)?;
             self.phase = Phase::Running(Box::new(run));
         }
@@ -193,22 +182,23 @@ impl Transaction {
         }
     }
 
-    fn check_scope(&self, allowed: Transactions) -> Result<(), String> {
-        match (allowed, self.unrepeatable) {
+    fn check_scope(&self, allowed: Transactions, now: u64) -> Result<(), String> {
+        match allowed {
             _ if self.watched.is_some() => Err(WATCH_ERROR.to_owned()),
             _ if self.scope != Scope::SeveralKeys => Ok(()),
-            (Transactions::Atomic, _) => {
+            Transactions::Atomic => {
                 Err("EXECABORT a transaction on several keys is not atomic, and \
                         resp.transactions is \"atomic\": send the commands without MULTI"
                     .to_owned())
             }
-            (Transactions::Repeatable, Some(_)) if self.only_script.is_some() => Ok(()),
-            (Transactions::Repeatable, Some(name)) => Err(format!(
-                "EXECABORT a transaction on several keys can stop halfway, so it may have no \
-                 increment, condition, script or rename, such as its {name}: send the commands \
-                 without MULTI, or put the values into one key"
-            )),
-            (Transactions::Repeatable, None) | (Transactions::All, _) => Ok(()),
+            Transactions::Repeatable => check_repetition(&self.commands, now).map_err(|reason| {
+                format!(
+                    "EXECABORT a transaction on several keys can stop halfway, and this one cannot \
+                     be sent again, because {reason}: send the commands without MULTI, or put the \
+                     values into one key"
+                )
+            }),
+            Transactions::All => Ok(()),
         }
     }
 

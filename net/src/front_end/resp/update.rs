@@ -216,7 +216,7 @@ impl UpdateTask {
             (Some(Err(error)), _) => encoder.write_error(error),
             (_, WriteReply::Ok) => encoder.write_simple("OK"),
             (_, WriteReply::OldValue) => encoder.write_optional(self.old.as_deref()),
-            (result, WriteReply::Number | WriteReply::NumberOrNull) => {
+            (result, WriteReply::Number) => {
                 encoder.write_integer(i64::from(matches!(result, Some(Ok(true)))));
             }
         }

@@ -24,6 +24,10 @@ pub struct NodeView {
     pub is_standalone: bool,
     /// The nodes that share the slots, by id. `None` if discovery is off.
     pub serving: Option<Vec<Endpoint>>,
+    /// Counts the changes of `serving`.
+    pub shares_version: u64,
+    /// False while a client that connects may have learned the shares before their last change.
+    pub are_shares_settled: bool,
     /// Nodes that have just lost their share, and are shown with one slot each. A client would otherwise
     /// close its connection to them while commands are running there.
     pub parting: Vec<Endpoint>,

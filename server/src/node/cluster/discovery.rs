@@ -41,6 +41,10 @@ impl Discovery {
         self.has_cluster_clients = true;
     }
 
+    pub(super) fn has_cluster_clients(&self) -> bool {
+        self.has_cluster_clients
+    }
+
     /// Whether there may be clients that would move to another node.
     pub(super) fn can_hand_over(&self, members: &Members) -> bool {
         self.has_cluster_clients

@@ -180,6 +180,10 @@ impl<E: NodeEnv> Cluster<E> {
         self.state_mut().discovery.record_cluster_client();
     }
 
+    pub(super) fn has_cluster_clients(&self) -> bool {
+        self.state().discovery.has_cluster_clients()
+    }
+
     /// Whether there may be Redis clients that would move to another node.
     pub(crate) fn can_hand_over_clients(&self) -> bool {
         let state = self.state();

@@ -23,12 +23,16 @@ use crate::node::{Cluster, CoreMessage, NodeEnv};
 const REDIRECTION_DELAY: Duration = Duration::from_millis(300);
 /// By then each busy client has been redirected.
 const PARTING_TIME: Duration = Duration::from_secs(2);
+/// An idle client learns of no change, and connects to a node only when it needs it. For this long
+/// after a change, new connections are taken for those of such clients.
+const SETTLING_TIME: Duration = Duration::from_hours(1);
 
 pub(in crate::node) struct ViewPublisher {
     started: Nanos,
     /// What the data cores have.
     view: Arc<NodeView>,
     shares_changed_at: Nanos,
+    shares_settle_at: Nanos,
     /// By data core.
     figures: Vec<Figures>,
     /// `None` if scripts are off.
@@ -46,6 +50,7 @@ impl ViewPublisher {
             started: now,
             view: first,
             shares_changed_at: now,
+            shares_settle_at: now,
             figures: vec![Figures::default(); data_cores.into()],
             scripts,
         }
@@ -78,6 +83,10 @@ impl ViewPublisher {
         if view.serving.is_some() {
             let ready = cluster.advertise(&view.me.address, health.describe_readiness() == HEALTHY);
             self.assign_shares(&mut view, &ready, health, env.now());
+            if view.shares_version != self.view.shares_version && cluster.has_cluster_clients() {
+                self.shares_settle_at = env.now().after(SETTLING_TIME);
+            }
+            view.are_shares_settled = env.now() >= self.shares_settle_at;
             self.list_parting(&mut view, cluster, health, env.now());
         }
         self.share_scripts(cluster);
@@ -135,6 +144,7 @@ impl ViewPublisher {
         };
         if view.serving.as_ref() != Some(&serving) {
             (view.serving, self.shares_changed_at) = (Some(serving), now);
+            view.shares_version += 1;
         }
         let can_redirect = now.since(self.shares_changed_at) >= REDIRECTION_DELAY
             || health.find_exclusion().is_some();

@@ -20,10 +20,13 @@ fn repeatable_transaction_has_the_replies_of_redis() {
     let histories = [
         ("MSET a 1 b 2; EXPIRE a 100; EXPIRE b 200; TTL b", "*4 +OK :1 :1 :200"),
         (
-            "MGET b none a b; PING; DEL a none b; EXISTS a b a; SET a 3",
-            "*5 *4 $1 2 $-1 $1 1 $1 2 +PONG :2 :0 +OK",
+            "MSET a 1 b 2; MGET b none a b; PING; DEL a absent b; EXISTS a b a; SET a 3",
+            "*6 +OK *4 $1 2 $-1 $1 1 $1 2 +PONG :2 :0 +OK",
         ),
-        ("SADD s x y; SADD t y; SINTER s t; SREM s y; SINTER s t", "*5 :2 :1 *1 $1 y :1 *0"),
+        (
+            "DEL s; SADD s x y; SADD t y; SINTER s t; SREM s y; SINTER s t",
+            "*6 :0 :2 :1 *1 $1 y :1 *0",
+        ),
         (
             "SADD a x; MGET s a; EXISTS s s t",
             "*3 -WRONGTYPE Operation against a key holding the wrong kind of value *2 $-1 $1 3 :3",

@@ -15,14 +15,16 @@ use super::parse::{CommandLimits, CommandParser, describe_malformed};
 use super::pipeline::{PendingCommand, Pipeline};
 use super::reply::Encoder;
 use super::requests::Requests;
+use super::script::LastCommand;
 use super::session::Session;
+use super::share::ClusterClient;
 use super::table::{self, OTHER_COMMAND};
-use super::view::{CommandCounts, Refusals};
+use super::view::{CommandCounts, NodeView, Refusals};
 use super::watch::Watch;
 use super::{NodeState, cluster, empty_key, explain};
 use crate::front_end::queue::KeyUse;
 use crate::front_end::{FrontEndConfig, ReadOutcome, TokenSource, Transactions, write_login};
-use crate::{Limits, ReplyFrame};
+use crate::{Limits, ReplyFrame, Status};
 
 /// Bytes that a command may have besides its values: names, lengths and options.
 const COMMAND_OVERHEAD_BYTES: usize = 1 << 20;
@@ -44,8 +46,8 @@ pub(in crate::front_end) struct RespConnection {
     pub is_held: bool,
     /// Of the command that is being read.
     name: &'static str,
-    /// The client has dialed the address that CLUSTER names.
-    pub is_cluster_client: bool,
+    last_command: LastCommand,
+    cluster_client: Option<ClusterClient>,
 }
 
 impl RespConnection {
@@ -68,12 +70,17 @@ impl RespConnection {
             is_closed: false,
             is_held: false,
             name: OTHER_COMMAND,
-            is_cluster_client: false,
+            last_command: LastCommand::default(),
+            cluster_client: None,
         }
     }
 
     pub fn require_login(&mut self, has_certificate: bool) {
         self.session.login = Some(RespLogin::new(has_certificate));
+    }
+
+    pub fn serve_cluster_client(&mut self, view: &NodeView) {
+        self.cluster_client = Some(ClusterClient::new(view));
     }
 
     pub fn take_counts(&mut self) -> (CommandCounts, BTreeMap<&'static str, Refusals>) {
@@ -124,7 +131,10 @@ impl RespConnection {
         }
         let length = match parsed {
             Ok(Some(length)) => length,
-            Ok(None) => return ReadOutcome::Incomplete,
+            Ok(None) => {
+                self.last_command.record_partial_command(self.pipeline.is_empty());
+                return ReadOutcome::Incomplete;
+            }
             Err(error) => {
                 self.name = OTHER_COMMAND;
                 self.refuse_command(&error, output);
@@ -138,9 +148,14 @@ impl RespConnection {
         }
         let parser = std::mem::take(&mut self.parser);
         let arguments = Arguments { input, ranges: parser.arguments() };
+        let is_alone = self.pipeline.is_empty() && self.session.transaction.is_none();
+        self.last_command.record_command(arguments, length == input.len(), is_alone);
+        let start = output.len();
         let is_started = self.execute_command(arguments, node, frames, output);
+        self.last_command.mark_failure(output, start);
         self.parser = parser;
         if !is_started {
+            self.last_command = LastCommand::Pipelined;
             return ReadOutcome::Blocked;
         }
         self.pipeline.count_command();
@@ -202,7 +217,8 @@ impl RespConnection {
         node: &NodeState<'_>,
         output: &mut Vec<u8>,
     ) -> bool {
-        let error = self.is_cluster_client.then(|| cluster::find_redirection(args, node.find_view));
+        let error =
+            self.cluster_client.as_ref().map(|_| cluster::find_redirection(args, node.find_view));
         let Some(Some(error)) = error else { return false };
         self.session.transaction.iter_mut().for_each(|it| it.abort());
         self.refuse_command(&error, output);
@@ -348,7 +364,11 @@ impl RespConnection {
             keyspace: self.session.keyspace,
         };
         self.is_closed |= self.pipeline.is_refused_login(reply);
+        let start = output.len();
         self.pipeline.on_reply(reply, &mut self.session, requests, output);
+        if matches!(reply.header.status, Status::Error(_)) {
+            self.last_command.mark_failure(output, start);
+        }
     }
 
     pub fn measure_partial_request(&self) -> usize {

@@ -8,7 +8,6 @@ use crate::Quorum;
 use crate::codec::PutBody;
 use crate::front_end::resp::NodeState;
 use crate::front_end::resp::atomic::AtomicWrite;
-use crate::front_end::resp::cluster::Share;
 use crate::front_end::resp::command::{Command, ManyKeys};
 use crate::front_end::resp::data_types::TypedCommand;
 use crate::front_end::resp::empty_key::encode_miss;
@@ -20,6 +19,7 @@ use crate::front_end::resp::scan::{KeyCount, Scan};
 use crate::front_end::resp::script::{Caller, ScriptCommand};
 use crate::front_end::resp::select::{SelectTask, list_databases};
 use crate::front_end::resp::sets::CombineTask;
+use crate::front_end::resp::share::Share;
 use crate::front_end::resp::task::{ManyTask, Task};
 use crate::front_end::resp::update::UpdateTask;
 use crate::front_end::resp::view::Topic;
@@ -39,10 +39,10 @@ impl RespConnection {
             is_resp3: self.session.is_resp3,
             max_bytes: self.limits.max_value as usize,
         };
-        // The error is the reply of a node without a share.
-        let find_share = |empty: &[u8]| {
-            let view = self.is_cluster_client.then(|| (node.find_view)(Topic::Shares)).flatten();
-            view.map_or(Some(Share::WHOLE), |it| Share::of(&it)).ok_or_else(|| empty.to_vec())
+        let find_view = || (node.find_view)(Topic::Shares);
+        let choose_share = || match &self.cluster_client {
+            Some(client) if let Some(view) = find_view() => client.choose_listed_share(&view),
+            _ => Share::WHOLE,
         };
         let mut requests = Requests {
             frames,
@@ -115,7 +115,7 @@ impl RespConnection {
                 Task::Watch(key.into())
             }
             Command::Keys(pattern) => {
-                let keys = KeysTask::new(pattern, find_share(b"*0\r\n")?);
+                let keys = KeysTask::new(pattern, choose_share());
                 keys.request_page(first_id, &[], &mut requests);
                 Task::Keys(Box::new(keys))
             }
@@ -127,7 +127,7 @@ impl RespConnection {
                 };
                 let databases =
                     keyspaces.into_iter().map(|it| (it, (node.find_order)(it))).collect();
-                let flush = FlushTask::new(databases, find_share(b"+OK\r\n")?);
+                let flush = FlushTask::new(databases);
                 flush.request_page(first_id, &mut requests);
                 Task::Flush(Box::new(flush))
             }
@@ -169,16 +169,20 @@ impl RespConnection {
                 Task::Many(Box::new(ManyTask::write(writes.len())))
             }
             Command::Scan(options) => {
-                let is_first = options.cursor == 0;
-                let share =
-                    if is_first { find_share(b"*2\r\n$1\r\n0\r\n*0\r\n")? } else { Share::WHOLE };
+                let share = if options.cursor == 0 { choose_share() } else { Share::WHOLE };
                 let scan =
                     Scan::new(options, self.partitions, share).ok_or(b"-ERR invalid cursor\r\n")?;
                 scan.request_first_page(first_id, &mut requests);
                 Task::Scan(Box::new(scan))
             }
             Command::CountKeys => {
-                let count = KeyCount::new(self.partitions, find_share(b":0\r\n")?);
+                let share = match &mut self.cluster_client {
+                    Some(client) if let Some(view) = find_view() => {
+                        client.choose_counted_share(&view)?
+                    }
+                    _ => Share::WHOLE,
+                };
+                let count = KeyCount::new(self.partitions, share);
                 count.request_page(first_id, &[], &mut requests);
                 Task::CountKeys(count)
             }

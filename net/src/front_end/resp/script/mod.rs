@@ -4,8 +4,8 @@
 //! A `rewrite`, and a transaction with one or with a script, take the same way.
 
 mod cache;
-mod django;
 mod host;
+mod lone_eval;
 mod rewrite;
 
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use coronet_ring::consensus::{
 pub use self::cache::ScriptCache;
 use self::cache::Sha;
 pub use self::host::ScriptHost;
+pub(super) use self::lone_eval::LastCommand;
 pub(super) use self::rewrite::Rewrite;
 use super::arguments::Arguments;
 use super::decode::describe_wrong_count;
@@ -156,10 +157,8 @@ impl<'a> ScriptCommand<'a> {
         ScriptCommand { name: "this transaction", verb, key: Some(key), arguments }
     }
 
-    /// The text or SHA-1 of a script with a key.
-    pub(super) fn find_source(&self) -> Option<&'a [u8]> {
-        let Verb::Run { source, .. } = self.verb else { return None };
-        self.key.and(Some(source))
+    pub(super) fn can_write(&self) -> bool {
+        matches!(self.verb, Verb::Run { access: ScriptAccess::Write, .. } | Verb::Steps { .. })
     }
 
     /// The error is the encoded reply of a command that needs no request.
@@ -185,16 +184,6 @@ impl<'a> ScriptCommand<'a> {
     ) -> Result<Option<Task>, String> {
         if let Verb::Steps { form, watched } = self.verb {
             return self.send_steps(id, (form, watched), caller, requests).map(Some);
-        }
-        if let (Verb::Run { source, is_sha: false, access: ScriptAccess::Write }, Some(key)) =
-            (&self.verb, self.key)
-            && let Some(batch) =
-                django::translate_increment(source, &self.arguments, requests.now / 1000)
-        {
-            if let Some(cache) = (caller.scripts.find_cache)() {
-                cache.add(source);
-            }
-            return Ok(Some(Task::start_batch(id, key, Box::new(batch), requests)));
         }
         let key = self.key;
         let Some(PreparedScript { call, cache, sha }) =

@@ -29,10 +29,10 @@ impl<E: NodeEnv> Intake<E> {
     pub(super) fn recognize_cluster_client(&self, conn: &mut Connection, bytes: &[u8], now: Nanos) {
         if FrontEndProtocol::is_redis_command(bytes)
             && conn.output.is_empty()
-            && self.resp.view().is_some_and(|view| view.serving.is_some())
+            && let Some(view) = self.resp.view().filter(|view| view.serving.is_some())
         {
             let mut front_end = self.new_front_end(FrontEndProtocol::Resp);
-            front_end.serve_cluster_client();
+            front_end.serve_cluster_client(&view);
             conn.adopt_front_end(front_end);
             conn.is_closing |= self.stalls.has_backlog(now);
             self.resp.record_cluster_client();

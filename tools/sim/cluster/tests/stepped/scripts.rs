@@ -82,7 +82,7 @@ fn scripts_and_commands_on_one_key_take_effect_together_or_not_at_all() {
         assert_eq!(run_transaction(&conn, &[count]), expected);
     }
     let other = &count.replace(" k ", " other ");
-    assert_eq!(run_transaction(&conn, &[count, other, count]), "*3 :22 :1 :23");
+    assert!(run_transaction(&conn, &[count, other, count]).starts_with("-EXECABORT"));
     assert!(run_transaction(&conn, &[count, "DECR other"]).starts_with("-EXECABORT"));
 }
 
@@ -139,17 +139,6 @@ fn string_that_is_refused_unbuilt_takes_nothing_from_the_share_of_long_scripts()
         String::from_iter((0..32).map(|it| format!("EVAL return(ARGV[1]:rep(1e9)) 1 {it} x\r\n")));
     let replies = connect(&node).exchange_text(pipeline);
     assert_eq!(replies.matches(REFUSAL).count(), 32, "{replies}");
-}
-
-#[test]
-fn script_of_django_redis_is_cached_like_any_other() {
-    let node = TestNode::new(1);
-    let conn = connect(&node);
-    let source = "\nreturn redis.call('INCRBY', KEYS[1], ARGV[1])\n";
-    let words = ["EVAL", source, "1", "k", "2"].map(|it| format!("${}\r\n{it}\r\n", it.len()));
-    assert_eq!(conn.exchange_text(format!("*5\r\n{}", words.concat())), ":2\r\n");
-    let again = "EVALSHA 1567a35c89b2e6403233513ce868d9c80938dbd2 1 k 3\r\n";
-    assert_eq!(conn.exchange_text(again), ":5\r\n");
 }
 
 #[test]

@@ -1,0 +1,62 @@
+//! The errors by which the node fails an EVAL that its client awaits alone.
+//!
+//! In Redis, the error of a script comes from the script. So a library that sends a short text may
+//! answer any error by doing the same with GET and SET, which loses the writes of others. After
+//! `LOADING` it knows that the server has failed, as it would after a lost connection.
+//!
+//! A pipeline retains its errors, because clients send all of it again after that word. So does
+//! EVALSHA: a library that loads its scripts depends on them.
+
+use crate::front_end::resp::arguments::Arguments;
+
+const PREFIX: &[u8] = b"LOADING ";
+/// The first words of the errors that say nothing about the script's data.
+const FAILURES: [&str; 6] =
+    ["-BUSY ", "-NOREPLICAS ", "-INDOUBT ", "-FAILED ", "-UNSUPPORTED ", "-NOPERM "];
+
+/// Where the latest command of a connection stands among the others.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::front_end::resp) enum LastCommand {
+    /// The next command has begun to arrive before its reply.
+    Pipelined,
+    LoneEval,
+    #[default]
+    Other,
+}
+
+impl LastCommand {
+    /// `is_alone`: no command is pending, and no transaction is open.
+    #[inline]
+    pub(in crate::front_end::resp) fn record_command(
+        &mut self,
+        args: Arguments<'_>,
+        is_last: bool,
+        is_alone: bool,
+    ) {
+        let is_eval = || args.is_command("EVAL") && args.get(2) == b"1";
+        *self = match *self {
+            _ if !is_last => LastCommand::Pipelined,
+            LastCommand::Other | LastCommand::LoneEval if is_alone && is_eval() => {
+                LastCommand::LoneEval
+            }
+            _ => LastCommand::Other,
+        };
+    }
+
+    /// `is_alone`: no command is pending.
+    pub(in crate::front_end::resp) fn record_partial_command(&mut self, is_alone: bool) {
+        if !is_alone {
+            *self = LastCommand::Pipelined;
+        }
+    }
+
+    /// The node's own reply to the command, if it has one, is `output[start..]`.
+    #[inline]
+    pub(in crate::front_end::resp) fn mark_failure(self, output: &mut Vec<u8>, start: usize) {
+        if self == LastCommand::LoneEval
+            && FAILURES.iter().any(|word| output[start..].starts_with(word.as_bytes()))
+        {
+            output.splice(start + 1..start + 1, PREFIX.iter().copied());
+        }
+    }
+}
