@@ -73,6 +73,18 @@ mod tests {
     }
 
     #[test]
+    fn each_default_may_be_written_in_upper_case_unless_it_is_a_name() {
+        let is_name = |name| ["cluster.name", "cluster.rack"].contains(&name);
+        for setting in SETTINGS.iter().filter(|it| it.has_default && !is_name(it.name)) {
+            for value in [setting.sample, setting.base.unwrap_or(setting.sample)] {
+                let [upper, given] = [value.to_uppercase().as_str(), value]
+                    .map(|value| load_config(&format!("{} = '{value}'", setting.name)));
+                assert_eq!(upper, given, "{}", setting.name);
+            }
+        }
+    }
+
+    #[test]
     fn setting_that_is_given_its_default_changes_nothing_on_any_machine() {
         let large = Resources::with_cpus(16);
         let small = Resources { memory_bytes: 1 << 30, open_files: 8192, ..large.clone() };

@@ -5,6 +5,7 @@ use toml::Value;
 
 use super::ConfigError;
 use super::names::to_variable_name;
+use super::value::read_word;
 
 /// Each name, and its successor if it has one.
 const RETIRED: [(&str, Option<&str>); 10] = [
@@ -27,8 +28,8 @@ pub(super) fn list_names() -> impl Iterator<Item = &'static str> {
 /// The example file of 0.2.0 has these two lines, which ask for nothing.
 pub(super) fn is_former_default(name: &str, value: &Value) -> bool {
     matches!(
-        (name, value.as_str()),
-        ("legacy.clients", Some("auto")) | ("legacy.client_exceptions", Some("none"))
+        (name, read_word(value).as_str()),
+        ("legacy.clients", "auto") | ("legacy.client_exceptions", "none")
     )
 }
 

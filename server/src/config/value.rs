@@ -188,7 +188,7 @@ fn parse_cpus(text: &str) -> Option<Vec<usize>> {
 
 /// Accepts `"shared"`, `"shared:4"`, a CPU, or a list of CPUs.
 pub(super) fn read_control_cores(value: &Value) -> Result<ControlCores, String> {
-    if let Some(count) = value.as_str().and_then(|text| text.strip_prefix("shared:")) {
+    if let Some(count) = read_word(value).strip_prefix("shared:") {
         let count =
             count.trim().parse().ok().filter(|count| (1..=MAX_CONTROL_CORES).contains(count));
         let expected = || format!("must be shared:1 to shared:{MAX_CONTROL_CORES}");
