@@ -44,11 +44,11 @@ impl Node {
         Node { front_end, view, error, has_scripts: true, has_right: true }
     }
 
-    /// All `packets` arrive before the first reply. Commas end the commands.
+    /// All `packets` arrive before the first reply. Commas end the commands; backticks quote.
     fn exchange_packets(&mut self, packets: &[&str]) -> String {
         let mut input = Vec::new();
         for packet in packets {
-            input.extend(packet.replace(',', "\r\n").bytes());
+            input.extend(packet.replace(',', "\r\n").replace('`', "\"").bytes());
             self.read_input(&mut input);
         }
         while self.front_end.has_frames() {
@@ -91,7 +91,7 @@ impl Node {
 }
 
 #[test]
-fn failure_of_a_lone_eval_looks_like_no_error_of_its_script() {
+fn failure_of_a_lone_increment_looks_like_no_error_of_its_script() {
     let with = Node::new;
     for (mut node, word) in [
         (with(ErrorCode::InDoubt), "INDOUBT"),
@@ -102,7 +102,8 @@ fn failure_of_a_lone_eval_looks_like_no_error_of_its_script() {
         (Node { has_right: false, ..with(ErrorCode::Busy) }, "NOPERM"),
     ] {
         node.exchange_packets(&["GET a,GET a,"]);
-        for packets in [&["EVAL any 1 k,"][..], &["EVAL an", "y 1 k,"]] {
+        for packets in [&["EVAL `a('exists')b('INCRBY')` 1 k,"][..], &["EVAL `c('In", "cr')` 1 k,"]]
+        {
             let reply = node.exchange_packets(packets);
             assert!(reply.starts_with(&format!("-LOADING {word} ")), "{reply}");
         }
@@ -111,15 +112,17 @@ fn failure_of_a_lone_eval_looks_like_no_error_of_its_script() {
 
 /// After `LOADING`, clients would send the applied commands again.
 #[test]
-fn failure_of_a_script_among_other_commands_retains_its_first_word() {
+fn failure_of_another_script_or_among_other_commands_retains_its_first_word() {
     for packets in [
-        &["EVAL x 1 a,EVAL x 1 b,"][..],
-        &["EVAL x 1 a,", "EVAL x 1 b,"],
-        &["EVAL x 1 a,", "EVAL x 1 a,"],
-        &["EVAL x 1 a,", "EVAL x"],
-        &["PING,EVAL x 1 a,"],
-        &["PING,EV", "AL x 1 a,"],
-        &["MULTI,", "EVAL x 1 a,", "EXEC,"],
+        &["EVAL `c('INCR')` 1 a,EVAL `c('INCR')` 1 b,"][..],
+        &["EVAL `c('INCR')` 1 a,", "EVAL `c('INCR')` 1 b,"],
+        &["EVAL `c('INCR')` 1 a,", "EVAL `c('INCR')` 1 a,"],
+        &["EVAL `c('INCR')` 1 a,", "EVAL `c('INCR')`"],
+        &["PING,EVAL `c('INCR')` 1 a,"],
+        &["PING,EV", "AL `c('INCR')` 1 a,"],
+        &["EVAL `c('INCR')c('EXPIRE')` 1 a,"],
+        &["EVAL `c(ARGV[1])` 1 a,"],
+        &["MULTI,", "EVAL `c('INCR')` 1 a,", "EXEC,"],
     ] {
         let replies = Node::new(ErrorCode::InDoubt).exchange_packets(packets);
         assert!(replies.contains("-INDOUBT") && !replies.contains("LOADING"), "{packets:?}");

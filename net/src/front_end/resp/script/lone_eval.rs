@@ -1,18 +1,28 @@
-//! The errors by which the node fails an EVAL that its client awaits alone.
+//! The errors by which the node fails an EVAL that only increments, and that its client awaits alone.
 //!
-//! In Redis, the error of a script comes from the script. So a library that sends a short text may
-//! answer any error by doing the same with GET and SET, which loses the writes of others. After
-//! `LOADING` it knows that the server has failed, as it would after a lost connection.
+//! In Redis, such a script fails only if the value is no integer. So a library may answer any error
+//! by adding with GET and SET, which loses the increments of others. After `LOADING` it knows that
+//! the server has failed, as it would after a lost connection.
 //!
-//! A pipeline retains its errors, because clients send all of it again after that word. So does
-//! EVALSHA: a library that loads its scripts depends on them.
+//! Other scripts, EVALSHA and pipelines retain their errors, because some clients send a command
+//! again after that word, and one that is in doubt would run twice.
 
 use crate::front_end::resp::arguments::Arguments;
 
 const PREFIX: &[u8] = b"LOADING ";
+const INCREMENTS: [&str; 4] = ["INCR", "INCRBY", "DECR", "DECRBY"];
 /// The first words of the errors that say nothing about the script's data.
 const FAILURES: [&str; 6] =
     ["-BUSY ", "-NOREPLICAS ", "-INDOUBT ", "-FAILED ", "-UNSUPPORTED ", "-NOPERM "];
+
+/// Whether the text has an increment in quotes, and nothing else but EXISTS.
+fn is_increment(source: &[u8]) -> bool {
+    let quoted = source.split(|byte| b"'\"".contains(byte)).skip(1).step_by(2);
+    let mut words = quoted.filter(|word| !word.eq_ignore_ascii_case(b"EXISTS")).peekable();
+    words.peek().is_some()
+        && words
+            .all(|word| INCREMENTS.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
+}
 
 /// Where the latest command of a connection stands among the others.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -33,7 +43,8 @@ impl LastCommand {
         is_last: bool,
         is_alone: bool,
     ) {
-        let is_eval = || args.is_command("EVAL") && args.get(2) == b"1";
+        let is_eval =
+            || args.is_command("EVAL") && args.get(2) == b"1" && is_increment(args.get(1));
         *self = match *self {
             _ if !is_last => LastCommand::Pipelined,
             LastCommand::Other | LastCommand::LoneEval if is_alone && is_eval() => {
