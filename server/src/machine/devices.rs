@@ -17,6 +17,18 @@ pub struct Mount {
     source: String,
     /// `MAJOR:MINOR`.
     number: String,
+    id: String,
+    parent_id: String,
+}
+
+impl Mount {
+    /// The directory in which a stacked file system keeps what is written to it.
+    pub(super) fn find_backing_dir(&self) -> Option<PathBuf> {
+        let upper = self.options.iter().find_map(|option| option.strip_prefix("upperdir="));
+        // eCryptfs, and file systems of FUSE such as bindfs, name their directory as the source.
+        let dir = unescape(upper.unwrap_or(&self.source));
+        (dir.is_absolute() && dir.is_dir()).then_some(dir)
+    }
 }
 
 #[derive(Debug)]
@@ -83,6 +95,13 @@ impl Device {
         has_cache && read_value(dir.join("queue/write_cache")) == "write through"
     }
 
+    /// Of a loop device: the directory of its file, which may be deleted.
+    pub(super) fn find_backing_dir(&self) -> Option<PathBuf> {
+        let file = read_value(self.dir.join("loop/backing_file"));
+        let is_visible = file.ends_with(" (deleted)") || Path::new(&file).is_file();
+        Some(Path::new(&file).parent()?.to_owned()).filter(|dir| is_visible && dir.is_dir())
+    }
+
     /// Of a network card, if its driver knows it.
     pub fn read_mbits(&self) -> Option<u64> {
         read_value(self.dir.join("speed")).parse().ok()
@@ -111,24 +130,47 @@ pub(super) fn find_mount(root: &Path, dir: &Path) -> Option<Mount> {
     let dir = dir.ancestors().find_map(resolve)?;
     let table = read_value(root.join("proc/self/mountinfo"));
     let mounts = table.lines().filter_map(parse_mount).filter(|it| dir.starts_with(&it.point));
+    let mut mounts = Vec::from_iter(mounts);
+    let visible = (0..mounts.len()).filter(|at| !is_hidden(&mounts[*at], &mounts));
     // Of several mounts at one point, the last one is visible.
-    mounts.max_by_key(|mount| mount.point.as_os_str().len())
+    let deepest = visible.max_by_key(|at| mounts[*at].point.as_os_str().len())?;
+    Some(mounts.swap_remove(deepest))
+}
+
+/// Whether a mount on a higher directory covers this one or an ancestor. `mounts` lie on one path.
+fn is_hidden(mount: &Mount, mounts: &[Mount]) -> bool {
+    let find_parent = |child: &&Mount| mounts.iter().find(|it| it.id == child.parent_id);
+    let mut lineage = std::iter::successors(Some(mount), find_parent).take(mounts.len());
+    // A mount on the root directory hides nothing from a process that already runs.
+    let covers = |other: &Mount, mount: &Mount| {
+        other.parent_id == mount.parent_id
+            && other.point.parent().is_some()
+            && other.point.as_os_str().len() < mount.point.as_os_str().len()
+    };
+    lineage.any(|mount| mounts.iter().any(|other| covers(other, mount)))
+}
+
+fn unescape(path: &str) -> PathBuf {
+    let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
+    escapes.iter().fold(path.to_owned(), |it, (from, to)| it.replace(from, to)).into()
 }
 
 fn parse_mount(line: &str) -> Option<Mount> {
     let (mount, file_system) = line.split_once(" - ")?;
     let [mount, file_system] = [mount, file_system].map(|it| Vec::from_iter(it.split(' ')));
-    let ([_, _, number, _, point, options, ..], [name, source, more]) = (&*mount, &*file_system)
+    let ([id, parent_id, number, _, point, options, ..], [name, source, more]) =
+        (&*mount, &*file_system)
     else {
         return None;
     };
-    let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
     Some(Mount {
-        point: escapes.iter().fold(point.to_string(), |it, (from, to)| it.replace(from, to)).into(),
+        point: unescape(point),
         file_system: name.to_string(),
         options: options.split(',').chain(more.split(',')).map(str::to_owned).collect(),
         source: source.to_string(),
         number: number.to_string(),
+        id: id.to_string(),
+        parent_id: parent_id.to_string(),
     })
 }
 

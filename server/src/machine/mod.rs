@@ -16,6 +16,8 @@ pub use devices::{Device, Mount};
 
 /// The kernel's limit.
 const MAX_CPUS: usize = 8192;
+/// Ends a cycle: in a container, a path of the host can lead back to the same overlay.
+const MAX_LOWER_LAYERS: usize = 8;
 /// Options with which a sync does not reach the medium: of ext4, of btrfs and of an overlay.
 const UNSYNCED_OPTIONS: [&str; 4] = ["nobarrier", "barrier=0", "volatile", "fsync=volatile"];
 
@@ -36,6 +38,8 @@ pub struct Machine {
     pub mount: Option<Mount>,
     /// The disks below it, through partitions, RAID and the device mapper.
     pub disks: Vec<Device>,
+    /// The file systems that hold an overlay or a loop device of the data directory, and their disks.
+    lower_layers: Vec<(Mount, Vec<Device>)>,
     /// The fastest network cards that are up.
     pub cards: Vec<Device>,
 }
@@ -44,8 +48,11 @@ impl Machine {
     /// `root` contains `sys` and `proc`. The data directory need not exist yet.
     pub fn read(root: &Path, data_dir: Option<&Path>) -> Machine {
         let mount = data_dir.and_then(|dir| devices::find_mount(root, dir));
-        let disks = mount.iter().flat_map(|mount| devices::find_disks(root, mount)).collect();
-        Machine { cpus: read_topology(root), mount, disks, cards: devices::find_cards(root) }
+        let disks = Vec::from_iter(mount.iter().flat_map(|mount| devices::find_disks(root, mount)));
+        let lower_layers =
+            mount.iter().flat_map(|it| find_lower_layers(root, it, &disks)).collect();
+        let cards = devices::find_cards(root);
+        Machine { cpus: read_topology(root), mount, disks, lower_layers, cards }
     }
 
     /// This machine, without its devices.
@@ -55,22 +62,9 @@ impl Machine {
 
     /// Why the data directory would lose writes that are synced.
     pub fn find_volatility(&self) -> Option<String> {
-        let Mount { point, file_system, options, .. } = self.mount.as_ref()?;
-        let point = point.display();
-        if ["tmpfs", "ramfs", "devtmpfs"].contains(&file_system.as_str()) {
-            return Some(format!("{point} is a {file_system}"));
-        }
-        if let Some(option) = options.iter().find(|it| UNSYNCED_OPTIONS.contains(&it.as_str())) {
-            return Some(format!("{point} is mounted with {option}"));
-        }
-        self.disks.iter().find_map(|disk| match disk.name.as_str() {
-            name if name.starts_with("ram") || name.starts_with("zram") => {
-                Some(format!("{name} is a disk in memory"))
-            }
-            name => disk
-                .has_unflushed_cache()
-                .then(|| format!("the kernel is told not to flush the write cache of {name}")),
-        })
+        let mut lower = self.lower_layers.iter();
+        find_volatility(self.mount.as_ref()?, &self.disks)
+            .or_else(|| lower.find_map(|(mount, disks)| find_volatility(mount, disks)))
     }
 
     pub fn cpu(&self, id: usize) -> Cpu {
@@ -81,6 +75,40 @@ impl Machine {
     pub fn list_numa_nodes(&self, cpus: &[usize]) -> BTreeSet<usize> {
         cpus.iter().map(|id| self.cpu(*id).numa_node).collect()
     }
+}
+
+fn find_lower_layers(root: &Path, mount: &Mount, disks: &[Device]) -> Vec<(Mount, Vec<Device>)> {
+    let list_backing_dirs = |mount: &Mount, disks: &[Device]| {
+        let of_loops = disks.iter().filter_map(Device::find_backing_dir);
+        Vec::from_iter(of_loops.chain(mount.find_backing_dir()))
+    };
+    let (mut pending, mut layers) = (list_backing_dirs(mount, disks), Vec::new());
+    while let Some(dir) = pending.pop().filter(|_| layers.len() < MAX_LOWER_LAYERS) {
+        let Some(mount) = devices::find_mount(root, &dir) else { continue };
+        let disks = devices::find_disks(root, &mount);
+        pending.extend(list_backing_dirs(&mount, &disks));
+        layers.push((mount, disks));
+    }
+    layers
+}
+
+fn find_volatility(mount: &Mount, disks: &[Device]) -> Option<String> {
+    let Mount { point, file_system, options, .. } = mount;
+    let point = point.display();
+    if ["tmpfs", "ramfs", "devtmpfs"].contains(&file_system.as_str()) {
+        return Some(format!("{point} is a {file_system}"));
+    }
+    if let Some(option) = options.iter().find(|it| UNSYNCED_OPTIONS.contains(&it.as_str())) {
+        return Some(format!("{point} is mounted with {option}"));
+    }
+    disks.iter().find_map(|disk| match disk.name.as_str() {
+        name if name.starts_with("ram") || name.starts_with("zram") => {
+            Some(format!("{name} is a disk in memory"))
+        }
+        name => disk
+            .has_unflushed_cache()
+            .then(|| format!("the kernel is told not to flush the write cache of {name}")),
+    })
 }
 
 fn read_topology(root: &Path) -> BTreeMap<usize, Cpu> {

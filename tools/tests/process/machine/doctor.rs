@@ -86,6 +86,31 @@ fn disk_that_forgets_its_syncs_is_volatile() {
 }
 
 #[test]
+fn volatile_disk_is_found_below_other_file_systems() {
+    let tree = Tree::two_sockets();
+    let memory = tree.0.path().canonicalize().unwrap().join("memory");
+    let memory = memory.to_str().unwrap();
+    tree.write("memory/image", "");
+    tree.write("sys/dev/block/7:0/loop/backing_file", &format!("{memory}/image"));
+    let find_cause = |lower: &str, upper: &str| {
+        let mounts = format!("1 0 8:1 / / rw - ext4 x rw\n2 1 0:2 / {memory} rw - {lower} x rw");
+        tree.write("proc/self/mountinfo", &format!("{mounts}\n{upper}"));
+        tree.read().find_volatility()
+    };
+    for upper in [
+        &format!("3 1 0:3 / /my\\040data rw - overlay x rw,upperdir={memory}"),
+        &format!("3 1 0:3 / /my\\040data rw - fuse {memory} rw"),
+        "3 1 7:0 / /my\\040data rw - ext4 /dev/loop0 rw",
+    ] {
+        assert_eq!(find_cause("tmpfs", upper), Some(format!("{memory} is a tmpfs")), "{upper}");
+        assert_eq!(find_cause("xfs", upper), None, "{upper}");
+    }
+    let covered =
+        "3 1 0:3 / /my\\040data/coronet rw - xfs x rw\n4 1 0:4 / /my\\040data rw - tmpfs x rw";
+    assert_eq!(find_cause("xfs", covered).unwrap(), "/my data is a tmpfs");
+}
+
+#[test]
 fn node_starts_on_a_tmpfs_only_on_request() {
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let data_dir = dir.path().to_str().unwrap();
