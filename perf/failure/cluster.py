@@ -56,6 +56,7 @@ class Cluster:
         )
         if node == 0:
             env["CORONET_CLUSTER_INITIAL_NODES"] = self.address(0, 1)
+            env["CORONET_CLUSTER_CREATE"] = "true"
         else:
             env["CORONET_CLUSTER_JOIN"] = self.address(0)
         self.disk(node).mkdir(exist_ok=True)

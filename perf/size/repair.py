@@ -39,6 +39,7 @@ class Cluster:
     def start(self, node: int) -> None:
         settings = {
             "CLUSTER_INITIAL_NODES": ",".join(self.address(each, 1) for each in range(3)),
+            "CLUSTER_CREATE": "true",
             "LISTEN_PEERS": self.address(node, 1),
             "LISTEN_HTTP": self.address(node, 2),
             "LISTEN_RESP": self.address(node, 3),

@@ -2,6 +2,7 @@
 #
 #   docker build --tag coronet --file Containerfile ../../target/packages
 #   docker compose up --detach
+#   docker compose run --rm cli cluster create     (only the first time)
 #   docker compose run --rm cli status
 name: coronet
 

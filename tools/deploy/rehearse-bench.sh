@@ -81,6 +81,7 @@ EOF
     done
     trap '(($? == 0)) || tail ./*.log' EXIT
     export CORONET_ADDR=10.0.0.1:4720 CORONET_CA=certs/ca.crt CORONET_CERT=certs/user-admin.crt
+    await coronet cluster create
     await coronet status
     await coronet put greeting hello --w all
     coronet bench --hosts "$both" --keys 1000 --load-only --quiet >/dev/null

@@ -29,6 +29,7 @@ OLD_VERSION = 3
 WAIT_SECONDS = 90
 CLIENTS = 4
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("CORONET_")}
+ENVIRONMENT["CORONET_CLUSTER_CREATE"] = "true"
 
 
 def require(is_true: object, what: str) -> None:

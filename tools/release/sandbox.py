@@ -105,7 +105,7 @@ class Sandbox:
         wait_until("the ports are free", lambda: all(is_free(self.addresses[name + node]) for name in LISTENERS))
         common = [f"CORONET_LISTEN_{name.upper()}={{{name}{node}}}" for name in ("clients", "peers", "http")]
         common += ["CORONET_CORES_DATA=1", "CORONET_PARTITIONS=16", "CORONET_LIMITS_CONNECTIONS=100"]
-        common += ["CORONET_WRITE_ALLOW_VOLATILE_DISK=true"]
+        common += ["CORONET_WRITE_ALLOW_VOLATILE_DISK=true", "CORONET_CLUSTER_CREATE=true"]
         self.spawn(node, [*common, *variables, "coronetd", "--data-dir", data_dir])
 
     def start_node(self, node: str, data_dir: str, variables: list[str]) -> None:

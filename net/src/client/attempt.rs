@@ -87,8 +87,11 @@ impl ClientInner {
         let settings = self.cluster().settings();
         let is_write = call.request.op().is_write();
         let is_repeatable = (!is_write || call.token.is_some()) && !defines_keyspace(call.request);
-        let has_effect =
-            is_write || matches!(call.request, Request::Cluster(ClusterRequest::Change(_)));
+        let has_effect = is_write
+            || matches!(
+                call.request,
+                Request::Cluster(ClusterRequest::Change(_) | ClusterRequest::Create)
+            );
         let mut deadline = match has_alternative && is_repeatable {
             true => {
                 // A stuck node must leave time for another one.

@@ -10,6 +10,7 @@ const ACTION_CHANGE: u8 = 2;
 const ACTION_REGION_STATE: u8 = 8;
 const ACTION_RELAY: u8 = 9;
 const ACTION_RELAY_REPORT: u8 = 10;
+const ACTION_CREATE: u8 = 11;
 
 /// The body of a CLUSTER request: action u8, then its argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,13 +30,16 @@ pub enum ClusterRequest<'a> {
     /// Passes an encoded [`RelayReport`](coronet_ring::region::message::RelayReport) to all nodes.
     /// The reply is empty.
     RelayReport(&'a [u8]),
+    /// Founds a cluster of the initial nodes, which all must wait for that. The reply is empty.
+    Create,
 }
 
 impl<'a> ClusterRequest<'a> {
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         match body.split_first() {
             Some((&ACTION_VIEW, [])) => Ok(ClusterRequest::View),
-            Some((&ACTION_VIEW, rest)) => Err(DecodeError::Trailing(rest.len())),
+            Some((&ACTION_CREATE, [])) => Ok(ClusterRequest::Create),
+            Some((&(ACTION_VIEW | ACTION_CREATE), rest)) => Err(DecodeError::Trailing(rest.len())),
             Some((&ACTION_CHANGE, command)) => Ok(ClusterRequest::Change(command)),
             Some((&ACTION_REGION_STATE, rest)) => {
                 let mut reader = Reader::new(rest);
@@ -56,6 +60,7 @@ impl<'a> ClusterRequest<'a> {
     pub(crate) fn write(&self, body: &mut Vec<u8>) {
         match self {
             ClusterRequest::View => body.push(ACTION_VIEW),
+            ClusterRequest::Create => body.push(ACTION_CREATE),
             ClusterRequest::Change(command) => {
                 body.push(ACTION_CHANGE);
                 body.extend_from_slice(command);
@@ -85,6 +90,7 @@ mod tests {
     fn actions_round_trip_and_other_bodies_are_refused() {
         for action in [
             ClusterRequest::View,
+            ClusterRequest::Create,
             ClusterRequest::Change(b"command"),
             ClusterRequest::RegionState { known_version: 7 },
             ClusterRequest::Relay { node: NodeId(3), message: b"request" },

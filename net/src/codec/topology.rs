@@ -31,8 +31,8 @@ pub struct TopologyReply {
     pub is_standalone: bool,
     /// All known members, ordered by id.
     pub nodes: Vec<TopologyNode>,
-    /// Encoded [`PlacementTable`](coronet_ring::PlacementTable); empty until the nodes of a new
-    /// cluster have all found each other.
+    /// Encoded [`PlacementTable`](coronet_ring::PlacementTable); empty until the cluster is
+    /// founded.
     pub table: Vec<u8>,
     /// Peer addresses of the initial nodes that have not joined yet.
     pub missing: Vec<String>,

@@ -74,8 +74,8 @@ pub enum HandshakeError {
     Duplicate = 6,
     #[error(
         "the nodes belong to two clusters that were bootstrapped with the same settings; a node \
-         that has lost its data directory joins once it is restarted while a listed member runs, \
-         or on an empty directory with --join"
+         that has lost its data directory joins once a listed member runs, or on an empty directory \
+         with --join"
     )]
     OtherOrigin = 7,
     #[error(

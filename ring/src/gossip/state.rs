@@ -81,6 +81,8 @@ pub struct Gossip {
     pub(super) topology_hash: u64,
     /// The hash of the last digest without and with its keyspaces; `None` once those change.
     pub(super) digest_hashes: Option<(u64, u64)>,
+    /// Only [`Gossip::found_cluster`] or another node brings the first topology.
+    awaits_founding: bool,
     is_bypassed: bool,
     pub(super) is_replaced: bool,
     /// Initial nodes that are not known members yet. Cached, because every round needs them and
@@ -98,6 +100,13 @@ impl Gossip {
         gossip
     }
 
+    /// A new node that creates no topology by itself, even if it knows all initial nodes.
+    pub fn awaiting_founding(me: Member, bootstrap: BootstrapConfig) -> Self {
+        let mut gossip = Self { awaits_founding: true, ..Self::without_topology(me, bootstrap) };
+        gossip.update_missing_nodes();
+        gossip
+    }
+
     pub(super) fn without_topology(me: Member, bootstrap: BootstrapConfig) -> Self {
         Self {
             me: me.id,
@@ -108,6 +117,7 @@ impl Gossip {
             topology: None,
             topology_hash: 0,
             digest_hashes: None,
+            awaits_founding: false,
             is_bypassed: false,
             is_replaced: false,
             missing_nodes: Vec::new(),
@@ -329,12 +339,18 @@ impl Gossip {
     /// Creates the first topology once all initial nodes are known. It depends only on the
     /// bootstrap settings and the entries of those nodes, so every node computes the same one.
     pub(super) fn create_first_topology(&mut self) -> Option<u64> {
-        let is_complete = self.missing_nodes.is_empty() && self.bootstrap.joined.is_none();
-        if self.topology.is_some() || !is_complete {
+        let is_due = self.missing_nodes.is_empty() && !self.awaits_founding;
+        if is_due { self.found_cluster(|_| true) } else { None }
+    }
+
+    /// Creates the first topology if there is none, and each initial address has a live member.
+    /// Returns its version.
+    pub fn found_cluster(&mut self, is_alive: impl Fn(NodeId) -> bool) -> Option<u64> {
+        if self.topology.is_some() || self.bootstrap.joined.is_some() {
             return None;
         }
         // Reversed, so that of several members with one address the lowest id stays.
-        let members = self.members.values().rev();
+        let members = self.members.values().rev().filter(|member| is_alive(member.id));
         let by_address: BTreeMap<&str, &Member> =
             members.map(|member| (member.peer_address.as_str(), member)).collect();
         let addresses = self.bootstrap.addresses.iter();

@@ -1,7 +1,7 @@
 //! Settings named `cluster.*`.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use coronet_net::text::format_count;
@@ -88,26 +88,11 @@ impl ClusterSettings {
         !self.initial_nodes.is_empty() || self.join.is_some()
     }
 
-    /// Whether this node founds a cluster if it finds none.
+    /// Whether this node takes part in the founding of a cluster, if it finds none.
     pub(crate) fn is_founder(&self, config: &Config) -> bool {
         self.join.is_none()
             && self.replace.is_none()
             && self.initial_nodes.contains(&self.advertised_address(config))
-    }
-
-    /// For a node that listens on all interfaces: its entry in the list, or else the address from which
-    /// it reaches the listed nodes or `cluster.join`.
-    pub(super) fn find_own_address(&self, listening: SocketAddr) -> Option<PeerAddress> {
-        let routes = Vec::from_iter(self.initial_nodes.iter().flat_map(|node| {
-            let targets = node.to_string().to_socket_addrs().into_iter().flatten();
-            targets.filter_map(move |target| Some((node, target, find_source(listening, target)?)))
-        }));
-        if let Some((node, ..)) = routes.iter().find(|(_, target, source)| target == source) {
-            return Some((*node).clone());
-        }
-        let contacts = self.join.iter().flat_map(|it| it.to_socket_addrs().into_iter().flatten());
-        let to_contacts = contacts.filter_map(|target| find_source(listening, target));
-        routes.iter().map(|(.., source)| *source).chain(to_contacts).next().map(Into::into)
     }
 
     /// N of keyspaces that do not set it. While there are fewer than N nodes, keys get one replica
@@ -184,9 +169,11 @@ impl ClusterSettings {
         key_hash(format!("contexts of {key}").as_bytes())
     }
 
-    pub(super) fn validate(&self, config: &Config) -> Result<(), ConfigError> {
-        let peers = self.advertised_address(config);
-        if self.is_clustered() && peers.is_unspecified() {
+    pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        if let Some(peers) = self.advertise_address.clone()
+            && self.is_clustered()
+            && peers.is_unspecified()
+        {
             return Err(ConfigError::NotDialable { peers });
         }
         if self.replace.is_some() && !self.is_clustered() {
@@ -223,13 +210,6 @@ impl ClusterSettings {
             listening.into()
         }
     }
-}
-
-/// The address of `listening` on the route to `target`. Sends nothing.
-fn find_source(listening: SocketAddr, target: SocketAddr) -> Option<SocketAddr> {
-    let socket = UdpSocket::bind((listening.ip(), 0)).ok()?;
-    socket.connect(target).ok()?;
-    Some(SocketAddr::new(socket.local_addr().ok()?.ip().to_canonical(), listening.port()))
 }
 
 /// Accepts an array of addresses or a comma-separated string.
@@ -310,23 +290,10 @@ mod tests {
         let outside = SocketAddr::from(([10, 0, 0, 1], 7000));
         let mut config = Config { peers: here, ..Config::default() };
         config.cluster.initial_nodes = vec![outside.into()];
-        assert_eq!(config.cluster.validate(&config), Ok(()));
+        assert_eq!(config.cluster.validate(), Ok(()));
         assert!(!config.cluster.is_founder(&config));
         config.cluster.advertise_address = Some(outside.into());
         assert!(config.cluster.is_founder(&config));
-    }
-
-    #[test]
-    fn node_on_all_interfaces_finds_its_entry_or_its_route() {
-        let initial_nodes = read_nodes(&Value::from("127.0.0.1:1, localhost:2")).unwrap();
-        let settings = ClusterSettings { initial_nodes, ..ClusterSettings::default() };
-        let find =
-            |port| settings.find_own_address(([0, 0, 0, 0], port).into()).unwrap().to_string();
-        assert_eq!([1, 2, 3].map(find), ["127.0.0.1:1", "localhost:2", "127.0.0.1:3"]);
-        let joining =
-            ClusterSettings { join: Some("127.0.0.1:1".to_owned()), ..ClusterSettings::default() };
-        let own = joining.find_own_address(([0, 0, 0, 0], 2).into());
-        assert_eq!(own.unwrap().to_string(), "127.0.0.1:2");
     }
 
     #[test]
@@ -334,10 +301,11 @@ mod tests {
         let any: SocketAddr = ([0, 0, 0, 0], 4721).into();
         let mut config = Config { peers: any, ..Config::default() };
         config.cluster.initial_nodes = vec![SocketAddr::from(([10, 0, 0, 1], 7000)).into()];
-        let refused = config.cluster.validate(&config).unwrap_err();
+        config.cluster.advertise_address = Some(any.into());
+        let refused = config.cluster.validate().unwrap_err();
         assert!(refused.to_string().contains("set cluster.advertise_address"), "{refused}");
         config.cluster.advertise_address = Some(SocketAddr::from(([10, 0, 0, 1], 7000)).into());
-        assert_eq!(config.cluster.validate(&config), Ok(()));
+        assert_eq!(config.cluster.validate(), Ok(()));
         for (listening, expected) in [([0, 0, 0, 0], [10, 0, 0, 1]), ([10, 5, 0, 1], [10, 5, 0, 1])]
         {
             let advertised =

@@ -22,6 +22,13 @@ pub enum ConfigError {
         /// The valid name with the smallest edit distance.
         closest: String,
     },
+    #[error("unknown environment variable {name}; did you mean {closest}? Correct or unset it")]
+    UnknownVariable { name: String, closest: String },
+    #[error(
+        "{origin}: `cluster.create` is no setting, because it must not outlive the first start; \
+         remove it, and run `coronet cluster create`"
+    )]
+    CreateAsSetting { origin: String },
     #[error("{origin}: the setting `{name}` no longer exists; {advice}")]
     Retired { origin: String, name: String, advice: String },
     #[error("{origin}: `{name}` {expected}; it is {found}")]
@@ -55,8 +62,7 @@ pub enum ConfigError {
     #[error("cluster.replace needs a running cluster: set cluster.initial_nodes or cluster.join")]
     ReplaceWithoutJoin,
     #[error(
-        "other nodes cannot dial this node's address {peers}; set cluster.advertise_address, or \
-         list a node in cluster.initial_nodes to which this machine has a route"
+        "other nodes cannot dial {peers}; set cluster.advertise_address to an address of this machine"
     )]
     NotDialable { peers: super::PeerAddress },
 }

@@ -2,8 +2,8 @@
 //!
 //! Each setting has one name, `group.name`, and comes from a flag, the environment
 //! (`CORONET_GROUP_NAME`), the settings file or its default, in this order of precedence. An
-//! unknown name in the settings file is an error that suggests the closest valid one; an unknown
-//! variable is only a warning, because it may belong to another program.
+//! unknown name is an error that suggests the closest valid one. Only a variable that may belong to
+//! another program is ignored (`variables`).
 //!
 //! The table in `settings` is the source of the parser, the example file and what `coronet config
 //! get` shows. Before a node starts, `resources` and `cores` fit the defaults to the machine.
@@ -25,6 +25,7 @@ mod security;
 mod setting;
 mod settings;
 mod value;
+mod variables;
 pub(crate) mod wal;
 
 pub use cluster::ClusterSettings;
@@ -37,6 +38,7 @@ pub use resources::Resources;
 pub use resp::RespConfig;
 pub use security::SecuritySettings;
 pub use value::{ControlCores, DataCores, parse_listen_address};
+pub(crate) use variables::{CREATE_VARIABLE, describe_unknown_variables};
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -47,25 +49,12 @@ use std::time::Duration;
 use coronet_net::text::{explain_syntax_error, find_line_number, read_text};
 
 use crate::node::BlindWrites;
+use variables::apply_variables;
 
 pub(crate) const ENV_PREFIX: &str = "CORONET_";
 
 /// Distance of the HTTP port from the client port, unless it is set.
 const HTTP_PORT_OFFSET: u16 = 2;
-
-/// Variables with the prefix that belong to the client tool.
-const CLIENT_VARIABLES: &[&str] = &[
-    "CORONET_ADDR",
-    "CORONET_KEYSPACE",
-    "CORONET_CA",
-    "CORONET_CERT",
-    "CORONET_CERT_KEY",
-    "CORONET_USER",
-    "CORONET_PASSWORD",
-    "CORONET_PASSWORD_FILE",
-    "CORONET_BACKUP_KEY_FILE",
-    "CORONET_HISTORY",
-];
 
 /// All settings. Each field names its setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,6 +87,8 @@ pub struct Config {
     /// `memory.memtable`: memtable size of each data core that starts a flush, bytes.
     pub memtable_bytes: u64,
     pub cluster: ClusterSettings,
+    /// `CORONET_CLUSTER_CREATE`: an empty initial node founds a cluster without a command.
+    pub creates_cluster: bool,
     pub security: SecuritySettings,
     /// `write.durability`: default of requests, `durable` or `buffered`.
     pub buffered_by_default: bool,
@@ -154,6 +145,7 @@ impl Default for Config {
             client_buffer_bytes: 4 << 30,
             memtable_bytes: 64 << 20,
             cluster: ClusterSettings::default(),
+            creates_cluster: false,
             security: SecuritySettings::default(),
             buffered_by_default: false,
             allows_volatile_disk: false,
@@ -194,12 +186,9 @@ impl Config {
             })?;
             config.apply_file(&path.display().to_string(), &text)?;
         }
-        config.apply_env(env)?;
+        apply_variables(&mut config, env)?;
         for (name, value) in flags {
             config.set(name, &toml::Value::String(value), "flag")?;
-        }
-        if config.peers.ip().is_unspecified() && config.cluster.advertise_address.is_none() {
-            config.cluster.advertise_address = config.cluster.find_own_address(config.peers);
         }
         config.validate()?;
         Ok(config)
@@ -217,22 +206,6 @@ impl Config {
         })?;
         for (name, value) in names::flatten_table(&table) {
             self.set(&name, value, source)?;
-        }
-        Ok(())
-    }
-
-    /// Applies all variables that name a setting; [`describe_unknown_variables`] reports the
-    /// others.
-    pub(crate) fn apply_env(
-        &mut self,
-        env: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<(), ConfigError> {
-        let mut variables: Vec<_> = env.into_iter().collect();
-        variables.sort();
-        for (variable, value) in variables {
-            if let Some(name) = names::find_setting_of_variable(&variable) {
-                self.set(name, &toml::Value::String(value), &variable)?;
-            }
         }
         Ok(())
     }
@@ -265,32 +238,8 @@ impl Config {
         {
             return Err(ConfigError::ControlOnDataCore { cpu });
         }
-        self.cluster.validate(self)
+        self.cluster.validate()
     }
-}
-
-/// Warning about variables that start with [`ENV_PREFIX`] and name no setting. Kubernetes, for
-/// example, sets `CORONET_PORT` for a service called `coronet`.
-pub(crate) fn describe_unknown_variables(
-    env: impl IntoIterator<Item = (String, String)>,
-) -> Option<String> {
-    let unknown = env.into_iter().map(|(name, _)| name).filter(|name| is_unknown_variable(name));
-    let mut unknown: Vec<String> = unknown
-        .map(|name| match names::suggest_variable(&name) {
-            Some(similar) => format!("{name} (did you mean {similar}?)"),
-            None => name,
-        })
-        .collect();
-    unknown.sort();
-    let names = unknown.join(", ");
-    (!names.is_empty())
-        .then(|| format!("ignoring unknown environment variables; correct or unset: {names}"))
-}
-
-fn is_unknown_variable(name: &str) -> bool {
-    name.starts_with(ENV_PREFIX)
-        && !CLIENT_VARIABLES.contains(&name)
-        && names::find_setting_of_variable(name).is_none()
 }
 
 #[cfg(test)]
@@ -304,7 +253,7 @@ mod tests {
     ) -> Result<Config, ConfigError> {
         let mut config = Config::default();
         config.apply_file("test.toml", text)?;
-        config.apply_env(env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())))?;
+        apply_variables(&mut config, env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())))?;
         for (name, value) in flags {
             config.set(name, &toml::Value::String((*value).to_owned()), "flag")?;
         }
@@ -348,7 +297,7 @@ mod tests {
     fn foreign_variables_cause_one_warning() {
         let variables = [
             ("CORONET_PORT", "tcp://10.0.0.9:4720"),
-            ("CORONET_LISTEN_CLIENT", "127.0.0.1:1"),
+            ("CORONET_IMAGE", "coronet"),
             ("CORONET_KEYSPACE", "carts"),
             ("CORONET_HISTORY", ""),
             ("CORONET_INSECURE", "true"),
@@ -362,9 +311,7 @@ mod tests {
         };
         assert_eq!(warning(&variables[2..]), None);
         let text = warning(&variables).unwrap();
-        let expected =
-            ": CORONET_LISTEN_CLIENT (did you mean CORONET_LISTEN_CLIENTS?), CORONET_PORT";
-        assert!(text.ends_with(expected), "{text}");
+        assert!(text.ends_with(": CORONET_IMAGE, CORONET_PORT"), "{text}");
     }
 
     #[test]

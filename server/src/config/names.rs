@@ -4,14 +4,14 @@ use toml::Value;
 
 use super::setting::Setting;
 use super::settings::SETTINGS;
-use super::{ConfigError, ENV_PREFIX, retired};
-
-/// Most edits between a misspelled variable and the one that is suggested for it.
-const MAX_TYPOS: usize = 3;
+use super::{CREATE_VARIABLE, ConfigError, ENV_PREFIX, retired};
 
 /// `source` names the file, variable or command in the error.
 pub(super) fn find_setting(name: &str, source: &str) -> Result<&'static Setting, ConfigError> {
     retired::refuse_name(name, source)?;
+    if to_variable_name(name) == CREATE_VARIABLE {
+        return Err(ConfigError::CreateAsSetting { origin: source.to_owned() });
+    }
     SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| ConfigError::Unknown {
         origin: source.to_owned(),
         name: name.to_owned(),
@@ -45,20 +45,13 @@ pub(super) fn find_setting_of_variable(variable: &str) -> Option<&'static str> {
     names.find(|name| to_variable_name(name) == variable)
 }
 
-/// The closest valid variable, if it is at most 3 edits away.
-pub(super) fn suggest_variable(variable: &str) -> Option<String> {
-    let closest =
-        find_closest_name(variable, SETTINGS.iter().map(|setting| to_variable_name(setting.name)));
-    (count_edits(variable, &closest) <= MAX_TYPOS).then_some(closest)
-}
-
-fn find_closest_name(name: &str, candidates: impl Iterator<Item = String>) -> String {
+pub(super) fn find_closest_name(name: &str, candidates: impl Iterator<Item = String>) -> String {
     candidates.min_by_key(|known| count_edits(name, known)).unwrap_or_default()
 }
 
 /// Levenshtein distance in bytes. Only the first 64 bytes of `a` count, which bounds the cost of a
 /// hostile file.
-fn count_edits(a: &str, b: &str) -> usize {
+pub(super) fn count_edits(a: &str, b: &str) -> usize {
     let a = a.as_bytes().get(..64).unwrap_or(a.as_bytes());
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.iter().enumerate() {

@@ -1,5 +1,4 @@
-//! Settings that no longer exist. Unknown variables only cause a warning, but a node that ignored
-//! one of these could start outside its cluster or without its secret.
+//! Settings that no longer exist. The error names the successor, which is seldom the closest name.
 
 use toml::Value;
 
@@ -48,6 +47,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::config::names::find_setting;
+    use crate::config::variables::apply_variables;
 
     #[test]
     fn retired_setting_and_variable_are_refused_with_their_successor() {
@@ -57,7 +57,8 @@ mod tests {
             let text = error.unwrap_err().to_string();
             assert!(text.contains(name) && text.contains(successor.unwrap_or("remove")), "{text}");
             let variable = to_variable_name(name);
-            let error = Config::default().apply_env([(variable.clone(), "7".to_owned())]);
+            let error =
+                apply_variables(&mut Config::default(), [(variable.clone(), "7".to_owned())]);
             let text = error.unwrap_err().to_string();
             let advice = successor.map_or("remove it".to_owned(), to_variable_name);
             assert!(text.starts_with(&variable) && text.ends_with(&advice), "{text}");
@@ -70,7 +71,8 @@ mod tests {
         config
             .apply_file("a", "legacy = { clients = 'auto', client_exceptions = 'none' }")
             .unwrap();
-        config.apply_env([("CORONET_LEGACY_CLIENTS".to_owned(), "auto".to_owned())]).unwrap();
+        apply_variables(&mut config, [("CORONET_LEGACY_CLIENTS".to_owned(), "auto".to_owned())])
+            .unwrap();
         assert_eq!(config, Config::default());
     }
 }

@@ -70,7 +70,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         |c, v| set_field(&mut c.cluster.initial_nodes, cluster::read_nodes(v)))
         .example("10.0.0.1:4721, 10.0.0.2:4721, 10.0.0.3:4721")
         .help("Peer addresses of the nodes that found a cluster, the same on all nodes. An \
-               empty node joins the cluster if one of them is a member."),
+               empty node joins if one of them is a member, or waits for `coronet cluster create`."),
     Setting::new("cluster.join",
         |c, v| set_field(&mut c.cluster.join, read_text(v).map(|at| Some(at.to_owned()))))
         .example("10.0.0.1:4720")

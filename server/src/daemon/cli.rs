@@ -9,6 +9,8 @@ use crate::config::{expand_path, parse_listen_address};
 
 const EXIT_CODES: &str = "\
 Flags override environment variables (CORONET_GROUP_NAME), which override the settings file.
+CORONET_CLUSTER_CREATE=true founds a cluster without `coronet cluster create`.
+Set it only for the first start.
 
 Exit codes:
   0   stopped by SIGTERM or SIGINT after finishing all requests

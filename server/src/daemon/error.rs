@@ -80,6 +80,8 @@ pub enum DaemonError {
     },
     #[error(transparent)]
     Runtime(#[from] RtError),
+    #[error("cannot execute coronetd again: {0}; start the node")]
+    Restart(std::io::Error),
     #[error("cannot install signal handlers: {0}; check `ulimit -n` and the seccomp profile")]
     Signals(std::io::Error),
     #[error("cannot start the thread that watches the disk: {0}; check `ulimit -u`")]
@@ -112,6 +114,7 @@ impl DaemonError {
             DaemonError::Runtime(_)
             | DaemonError::Signals(_)
             | DaemonError::DiskProbe(_)
+            | DaemonError::Restart(_)
             | DaemonError::Node { .. } => 69,
             DaemonError::NodeFailed { code, .. } => code.unwrap_or(69),
             DaemonError::Start(error) => error.exit_code(),

@@ -1,13 +1,14 @@
 //! A new node starts from the cluster view of a running node: the one in `cluster.join`, or else any
-//! in `cluster.initial_nodes`. A listed node that finds none founds the cluster with the others.
+//! in `cluster.initial_nodes`. A listed node that finds none waits for the founding of a cluster.
 
+use std::net::ToSocketAddrs;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use coronet_net::client::{Client, blocking, tls};
+use coronet_net::client::{Client, ClientError, blocking, tls};
 use coronet_ring::gossip::member::Member;
-use coronet_ring::gossip::snapshot::{self, SnapshotError};
+use coronet_ring::gossip::snapshot::{self, Snapshot, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{NodeId, Topology};
@@ -15,18 +16,17 @@ use coronet_ring::{NodeId, Topology};
 use rustls::ClientConfig;
 
 use super::requirements::read_stored_identity;
+use super::search::SearchError;
 use super::{DaemonError, contact};
-use crate::config::Config;
+use crate::config::{Config, PeerAddress};
 use crate::data_dir::Identity;
 use crate::inspect::FileKind;
+use crate::node::state_file::CLUSTER_VIEW;
 use crate::node::{ClusterError, StoredCluster};
 use crate::rt::log_line;
 
 /// A node under full load may respond late.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// A node that is not listed waits so long for the listed ones. systemd allows a start 90 s.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
-const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The cluster view fetched from a member.
 #[derive(Clone)]
@@ -38,33 +38,54 @@ pub(super) struct JoinedView {
     members: Vec<Member>,
 }
 
-/// Fetches the cluster view for the first start; `None` if the node goes on with what it has.
-///
-/// Call it before the ports are bound: listed nodes that start together would wait for each other.
-pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedView>, DaemonError> {
+/// How a node enters its cluster.
+pub(super) enum Entry {
+    /// It goes on with its data directory, or is standalone.
+    Resuming,
+    /// It is listed and empty, and has found no cluster that was founded without it.
+    Founding,
+    Joining(JoinedView),
+}
+
+pub(super) fn find_entry(config: &Config, dir: &Path) -> Result<Entry, SearchError> {
     let is_founder = config.cluster.is_founder(config);
-    let is_new = match dir.join(FileKind::ClusterView.name()) {
-        path if path.exists() => is_unplaced(&path),
-        _ => !is_founder || !has_history(dir),
-    };
+    let has_view = dir.join(FileKind::ClusterView.name()).exists();
+    let is_new = !has_view && (!is_founder || !has_history(dir));
     if !is_new || !config.cluster.is_clustered() {
-        return Ok(None);
+        return Ok(Entry::Resuming);
     }
     super::security::check_files(config)?;
     let files = config.security.tls_files();
     let tls = files.map(|it| tls::load_mutual_config(&it.ca, &it.cert, &it.key)).transpose()?;
-    let contact = match &config.cluster.join {
-        Some(address) => Some(address.clone()),
-        None if is_founder => contact::find_member(config, tls.as_ref()),
-        None => Some(wait_for_member(config, tls.as_ref())?),
+    let contact =
+        config.cluster.join.clone().or_else(|| contact::find_member(config, tls.as_ref()));
+    let contact = match contact {
+        Some(contact) => contact,
+        None if is_founder => return Ok(Entry::Founding),
+        None => return Err(SearchError::Waiting(describe_search(config))),
     };
-    let Some(contact) = contact else { return Ok(None) };
-    let view = download_view(config, &contact, tls)?;
+    let view = download_view(config, &connect(config, &contact, tls)?, &contact)?;
     let own_id = read_stored_identity(config).map(|identity| identity.node_id);
     // The others have completed the bootstrap in which this node took part.
     if is_founder && view.members.iter().any(|member| Some(member.id) == own_id) {
-        return Ok(None);
+        return Ok(Entry::Founding);
     }
+    Ok(Entry::Joining(view))
+}
+
+fn describe_search(config: &Config) -> String {
+    let me = config.cluster.advertised_address(config);
+    let nodes = Vec::from_iter(config.cluster.initial_nodes.iter().map(PeerAddress::to_string));
+    format!(
+        "waiting until one of {} is a running member; start them, or name any member with --join; \
+         if this node should found the cluster, list its address {me} in cluster.initial_nodes",
+        nodes.join(", ")
+    )
+}
+
+/// Logs it if a member has had the address of this node.
+pub(super) fn report_former_self(config: &Config, view: &JoinedView) {
+    let own_id = read_stored_identity(config).map(|identity| identity.node_id);
     let own_address = config.cluster.peer_address(config);
     let mut others =
         view.members.iter().filter(|it| Some(it.id) != own_id.or(config.cluster.replace));
@@ -76,7 +97,24 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
             former.id
         ));
     }
-    Ok(Some(view))
+}
+
+/// `None` also for a damaged file, which the start reports later.
+fn read_view(dir: &Path) -> Option<Snapshot> {
+    let file = std::fs::read(dir.join(FileKind::ClusterView.name())).ok()?;
+    snapshot::decode(CLUSTER_VIEW.decode_content(&file).ok()?).ok()
+}
+
+/// The peer address that the node had in its last run as a member.
+pub(super) fn read_stored_address(config: &Config, dir: &Path) -> Option<PeerAddress> {
+    let me = read_stored_identity(config)?.node_id;
+    let members = read_view(dir)?.delta.members;
+    members.iter().find(|member| member.id == me)?.peer_address.parse().ok()
+}
+
+/// Whether the last run was that of a standalone node.
+pub(super) fn is_standalone(dir: &Path) -> bool {
+    read_view(dir).is_some_and(|view| view.cluster.is_standalone())
 }
 
 /// Whether a directory without a view is that of a member, or of a release that stored none.
@@ -86,53 +124,39 @@ fn has_history(dir: &Path) -> bool {
         || dir.join(FileKind::TopologyLog.name()).exists()
 }
 
-/// Whether the stored view is that of a node without data, which has waited in vain for a bootstrap.
-fn is_unplaced(path: &Path) -> bool {
-    let view = std::fs::read(path).ok().and_then(|bytes| snapshot::decode(&bytes).ok());
-    view.is_some_and(|view| {
-        let has_served = |member: &Member| member.id == view.from && member.cleaned > 0;
-        !view.cluster.is_standalone()
-            && view.delta.topology.is_none()
-            && !view.delta.members.iter().any(has_served)
-    })
-}
-
-fn wait_for_member(
-    config: &Config,
-    tls: Option<&Arc<ClientConfig>>,
-) -> Result<String, DaemonError> {
-    let (start, me) = (Instant::now(), config.cluster.advertised_address(config));
-    log_line(format!(
-        "coronetd: {me} joins the cluster once a node in cluster.initial_nodes is a running member"
-    ));
-    while start.elapsed() < SEARCH_TIMEOUT {
-        if let Some(address) = contact::find_member(config, tls) {
-            return Ok(address);
-        }
-        std::thread::sleep(SEARCH_INTERVAL);
-    }
-    let cause = format!(
-        "none of them is a running member; start them, or name any member with --join; if this node \
-         should found the cluster, list its address {me}"
-    );
-    Err(DaemonError::Join { address: "cluster.initial_nodes".to_owned(), cause })
-}
-
-fn download_view(
+/// A node waits for a name, and for a member that has just answered at its peer port. Any other
+/// failure at the address in `cluster.join` ends the start, with a code that systemd retries.
+fn connect(
     config: &Config,
     address: &str,
     tls: Option<Arc<ClientConfig>>,
-) -> Result<JoinedView, DaemonError> {
-    let failed = |cause: String| DaemonError::Join { address: address.to_owned(), cause };
+) -> Result<blocking::Client, SearchError> {
     let mut settings =
         Client::builder().pinned().connect_timeout(CONNECT_TIMEOUT).name("coronetd --join");
     if let Some(tls) = tls {
         settings = settings.tls(tls);
     }
-    let client = blocking::Client::connect_with(settings, address);
-    let client = client.map_err(|error| failed(error.to_string()))?;
+    blocking::Client::connect_with(settings, address).map_err(|error| {
+        let is_unresolved =
+            address.parse::<PeerAddress>().is_ok() && address.to_socket_addrs().is_err();
+        let is_refused = matches!(error, ClientError::Server { .. });
+        match is_unresolved || (config.cluster.join.is_none() && !is_refused) {
+            true => SearchError::Waiting(format!("waiting for the member at {address}: {error}")),
+            false => {
+                DaemonError::Join { address: address.to_owned(), cause: error.to_string() }.into()
+            }
+        }
+    })
+}
+
+fn download_view(
+    config: &Config,
+    client: &blocking::Client,
+    address: &str,
+) -> Result<JoinedView, DaemonError> {
+    let failed = |cause: String| DaemonError::Join { address: address.to_owned(), cause };
     if let Some(node) = config.cluster.replace {
-        check_replaceable(&client, node).map_err(failed)?;
+        check_replaceable(client, node).map_err(failed)?;
     }
     let encoded = client.cluster_view().map_err(|error| failed(error.to_string()))?;
     let decoded = snapshot::decode(&encoded);
@@ -170,7 +194,7 @@ fn download_view(
             })
         }
         None => {
-            Err(failed("it is still bootstrapping; start all initial nodes and retry".to_owned()))
+            Err(failed("it is not founded yet; `coronet status` there says what to do".to_owned()))
         }
     }
 }

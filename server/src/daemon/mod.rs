@@ -1,11 +1,11 @@
 //! `coronetd`: runs a node as a process.
 //!
-//! A start reads the settings, checks the machine ([`crate::rt::preflight`]), opens the data
-//! directory on a short-lived executor, then starts one executor per core and opens an engine on
-//! each data core. The node serves once all engines are open. The first SIGTERM or SIGINT finishes
-//! requests in flight and closes the engines; the second ends the
-//! process at once; SIGHUP reopens the log file. Each kind of failure is one line and has its own
-//! exit code ([`DaemonError`]).
+//! A start reads the settings, finds the node's address and cluster (`search`), checks the machine
+//! ([`crate::rt::preflight`]), opens the data directory on a short-lived executor, then starts one
+//! executor per core and opens an engine on each data core. The node serves once all engines are
+//! open. The first SIGTERM or SIGINT finishes requests in flight and closes the engines; the second
+//! ends the process at once; SIGHUP reopens the log file. Each kind of failure is one line and has
+//! its own exit code ([`DaemonError`]).
 
 mod allocator;
 mod cli;
@@ -20,10 +20,12 @@ mod join;
 mod local_memory;
 mod logins;
 mod mask_secret;
+mod own_address;
 mod prefault;
 mod requirements;
 mod resident;
 mod run;
+mod search;
 mod security;
 mod service_manager;
 mod signals;
@@ -36,15 +38,19 @@ pub use local_memory::reserve_local_arena;
 pub use requirements::{derive_requirements, fit_config};
 
 use std::io::Write;
-use std::path::Path;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use coronet_net::front_end::FrontEndProtocol;
 use rustix::fs::Mode;
 use rustix::process::umask;
 
-use crate::config::{Config, describe_unknown_variables, render_example_file};
+use crate::config::{
+    CREATE_VARIABLE, Config, ConfigError, describe_unknown_variables, render_example_file,
+};
 use crate::rt::{flush_log, install_log, log_line, log_to_file, log_to_standard_error};
+use run::Ending;
 
 /// Runs `coronetd` with these arguments. Call it before other threads start, as it changes
 /// process-wide options of the allocator.
@@ -54,15 +60,21 @@ pub fn main(cli: Cli) -> ExitCode {
     install_log();
     // Data directories and logs are closed to users outside the node's group.
     umask(umask(Mode::empty()) | Mode::RWXO);
-    let result = match cli.command {
+    // Later the path would end with "(deleted)" if a package has replaced the program.
+    let program = std::env::current_exe();
+    let ending = match cli.command {
         None => serve(&cli.serve),
         Some(Command::Dev(args)) => run_dev(&args),
-        Some(Command::CheckConfig { file }) => check_config(&file),
+        Some(Command::CheckConfig { file }) => check_config(&file).map(|()| Ending::Stop),
         Some(Command::ExampleConfig) => {
             print_line(render_example_file().trim_end());
-            Ok(())
+            Ok(Ending::Stop)
         }
     };
+    let result = ending.and_then(|ending| match ending {
+        Ending::Stop => Ok(()),
+        Ending::Restart => Err(DaemonError::Restart(program.map_or_else(|it| it, execute_again))),
+    });
     let exit_code = match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -74,6 +86,12 @@ pub fn main(cli: Cli) -> ExitCode {
     };
     flush_log();
     exit_code
+}
+
+/// Replaces this process, which keeps its id. Returns only if that fails.
+fn execute_again(program: PathBuf) -> std::io::Error {
+    flush_log();
+    std::process::Command::new(program).args(std::env::args_os().skip(1)).exec()
 }
 
 fn load_config(
@@ -102,7 +120,7 @@ pub fn read_environment() -> impl Iterator<Item = (String, String)> {
     })
 }
 
-fn serve(args: &ServeArgs) -> Result<(), DaemonError> {
+fn serve(args: &ServeArgs) -> Result<Ending, DaemonError> {
     let config = load_config(args.config.as_deref(), args.to_settings())?;
     if config.data_dir.is_none() {
         return Err(DaemonError::NoDataDir);
@@ -112,9 +130,15 @@ fn serve(args: &ServeArgs) -> Result<(), DaemonError> {
 }
 
 fn check_config(file: &Path) -> Result<(), DaemonError> {
-    let config = load_config(Some(file), Vec::new())?;
+    let mut config = load_config(Some(file), Vec::new())?;
     if config.data_dir.is_none() {
         return Err(DaemonError::NoDataDir);
+    }
+    let stored = config.data_dir.as_ref().and_then(|dir| join::read_stored_address(&config, dir));
+    let address = own_address::find_own_address(&config, stored.as_ref()).address;
+    let unknown = ConfigError::NotDialable { peers: config.peers.into() };
+    if config.cluster.is_clustered() {
+        config.cluster.advertise_address = Some(address.ok_or(unknown)?);
     }
     security::check_files(&config)?;
     print_line(&format!("{} is valid:", file.display()));
@@ -122,12 +146,13 @@ fn check_config(file: &Path) -> Result<(), DaemonError> {
     Ok(())
 }
 
-fn run_dev(args: &DevArgs) -> Result<(), DaemonError> {
+fn run_dev(args: &DevArgs) -> Result<Ending, DaemonError> {
     if args.nodes > 1 {
-        return match &args.data_dir {
+        let result = match &args.data_dir {
             Some(dir) => dev_cluster::run_cluster(args, dir),
             None => dev_cluster::run_cluster(args, create_temporary_dir()?.path()),
         };
+        return result.map(|()| Ending::Stop);
     }
     let mut flags = vec![
         ("cores.data", args.cores.clone()),
@@ -149,6 +174,7 @@ fn run_dev(args: &DevArgs) -> Result<(), DaemonError> {
         flags.push(("listen.resp", format!("127.0.0.1:{port}")));
     }
     let mut config = load_config(None, flags)?;
+    config.creates_cluster |= std::env::var_os(CREATE_VARIABLE).is_none();
     // Dropping `temporary` removes the directory.
     let temporary = match config.data_dir {
         Some(_) => None,

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -22,8 +22,9 @@ use signal_hook::iterator::Signals;
 
 use super::drain::Drain;
 use super::handler::CoreHandler;
-use super::join::{self, JoinedView};
+use super::join::{self, Entry, JoinedView};
 use super::mask_secret::{draw_mask_secret, read_mask_secret};
+use super::search::{Search, Start};
 use super::security::Security;
 use super::service_manager::ServiceManager;
 use super::signals::{HANDLED_SIGNALS, handle_signals};
@@ -42,7 +43,9 @@ use crate::rt::executor::available_cpus;
 use crate::rt::preflight::{
     StartResources, count_open_tables, prepare_start, read_open_files_limit,
 };
-use crate::rt::{self, CoreContext, CoresConfig, RtEnv, RtError, ServeOptions, log_line};
+use crate::rt::{
+    self, CoreContext, CoresConfig, RtEnv, RtError, ServeOptions, log_line, spawn_helper,
+};
 
 /// Largest stored object. Client writes are limited by `limits.value`, but replicas that could not
 /// reach each other may each have accepted a value, and must be able to merge them. Fits the
@@ -57,6 +60,13 @@ pub(super) struct ReadyNode {
     pub client_address: SocketAddr,
     pub front_ends: Vec<(FrontEndProtocol, SocketAddr)>,
     pub data_dir: PathBuf,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    Stop,
+    /// The node has found a member or its address: see [`super::search`].
+    Restart,
 }
 
 /// Shared by the threads of all cores.
@@ -83,23 +93,28 @@ struct NodeSetup {
     service: Arc<ServiceManager>,
 }
 
-/// Runs a node until a signal ends it. Calls `on_ready` once the node serves.
+/// Runs a node until a signal ends it, or it must start again. Calls `on_ready` once it listens.
 pub(super) fn run_node(
     config: &Config,
     on_ready: impl FnOnce(&ReadyNode),
-) -> Result<(), DaemonError> {
-    let mut config = config.clone();
+) -> Result<Ending, DaemonError> {
     let dir = config.data_dir.clone().ok_or(DaemonError::NoDataDir)?;
+    let (mut search, mut signals) = (Search::new(config.clone(), dir.clone()), None);
+    let Some(start) = search.wait_for_start(&mut signals)? else { return Ok(Ending::Stop) };
+    let search = (!start.is_final()).then_some(search);
+    let Start { mut config, entry, .. } = start;
+    let awaits_founding = matches!(entry, Entry::Founding) && !config.creates_cluster;
+    let joined_view = if let Entry::Joining(view) = entry { Some(view) } else { None };
     let mut cpus = config.data_cores.choose_cpus(&available_cpus(), &config.control_cores);
     let data_cores = cpus.len().max(config.data_cores.requested());
     cpus.extend(config.control_cores.own_cpus());
-    let joined_view = join::fetch_view(&config, &dir)?;
     let StartResources { client_listener, front_end_listeners, peer_listener, lock } =
         prepare_start(&derive_requirements(&config, dir.clone()))?;
     check_cpus_exist(&cpus)?;
     let security = Security::start(&config, &cpus)?;
     crate::rt::inventory::take_inventory(&dir);
     if let Some(view) = &joined_view {
+        join::report_former_self(&config, view);
         config.partitions = view.partitions;
     }
     let config = &config;
@@ -128,7 +143,10 @@ pub(super) fn run_node(
         resp_view: resp_port
             .map(|(_, it)| Arc::new(resp::build_first_view(config, node, *it, client_address))),
         drain: Arc::new(Drain::new(config, cpus.len())),
-        cluster: build_cluster_config(config, &data, &dir, client_address, stored_cluster)?,
+        cluster: ClusterConfig {
+            awaits_founding,
+            ..build_cluster_config(config, &data, &dir, client_address, stored_cluster)?
+        },
         shard: ShardConfig {
             mask_secret: stored_secret.unwrap_or_else(draw_mask_secret),
             ..build_shard_config(config, &data, converted, client_address.port())
@@ -148,7 +166,7 @@ pub(super) fn run_node(
     });
     check_identity(&setup.cluster)?;
     super::former_cluster::refuse_return(&setup.cluster)?;
-    let result = run_cores(&setup, &ready_rx, || {
+    let result = run_cores(&setup, &ready_rx, signals, search, || {
         let ready = ReadyNode { client_address, front_ends, data_dir: dir.clone() };
         log_ready(&setup, &ready);
         setup.service.report_ready();
@@ -285,6 +303,7 @@ fn build_cluster_config(
             true => join::derive_bootstrap_config(&stored)?,
             false => settings.to_bootstrap_config(identity.partitions),
         },
+        awaits_founding: false,
         me,
         stored,
         replicas: settings.default_replicas(),
@@ -369,11 +388,14 @@ fn build_shard_config(
 fn run_cores(
     setup: &Arc<NodeSetup>,
     ready_rx: &mpsc::Receiver<()>,
+    signals: Option<Signals>,
+    search: Option<Search>,
     on_ready: impl FnOnce(),
-) -> Result<(), DaemonError> {
+) -> Result<Ending, DaemonError> {
     let probe = rt::disk_probe::start_disk_probe(&setup.cluster.data_dir, &setup.cpus);
     probe.map_err(DaemonError::DiskProbe)?;
-    let signals = Signals::new(HANDLED_SIGNALS).map_err(DaemonError::Signals)?;
+    let signals = signals.map_or_else(|| Signals::new(HANDLED_SIGNALS), Ok);
+    let signals = signals.map_err(DaemonError::Signals)?;
     let handle = signals.handle();
     let on_core = Arc::clone(setup);
     let cores = CoresConfig { cpus: setup.cpus.clone() };
@@ -383,6 +405,18 @@ fn run_cores(
         let drain = Arc::clone(&setup.drain);
         move || handle_signals(signals, &stopper, &drain)
     });
+    let must_restart = Arc::new(AtomicBool::new(false));
+    if let Some(search) = search {
+        let (stopper, must_restart) = (cores.stopper(), Arc::clone(&must_restart));
+        let address = setup.settings.cluster.advertised_address(&setup.settings);
+        let look_again = move || {
+            if search.wait_for_better_start(&address) {
+                must_restart.store(true, Ordering::SeqCst);
+                stopper.stop();
+            }
+        };
+        spawn_helper("search", &setup.cpus, look_again).map_err(RtError::from)?;
+    }
     // The last core to open its engine reports readiness. If a core fails, all stop and nothing is
     // reported.
     let joined = std::thread::spawn(move || cores.join());
@@ -394,8 +428,10 @@ fn run_cores(
     }
     let results = joined.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     handle.close();
-    let _ = signal_thread.join();
-    results.into_iter().try_for_each(|result| result?)
+    let is_signaled = signal_thread.join().unwrap_or(true);
+    results.into_iter().try_for_each(|result| result?)?;
+    let restarts = must_restart.load(Ordering::SeqCst) && !is_signaled;
+    Ok(if restarts { Ending::Restart } else { Ending::Stop })
 }
 
 async fn run_core(setup: Arc<NodeSetup>, context: CoreContext) -> Result<(), DaemonError> {

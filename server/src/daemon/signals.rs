@@ -10,8 +10,8 @@ use crate::rt::{Stopper, flush_log, log_line, reopen_log};
 pub(super) const HANDLED_SIGNALS: [i32; 4] = [SIGTERM, SIGINT, SIGHUP, SIGXFSZ];
 
 /// The first SIGTERM or SIGINT stops the cores, SIGTERM after the drain; the second ends the
-/// process. SIGHUP reopens the log file.
-pub(super) fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Drain) {
+/// process. SIGHUP reopens the log file. Returns whether a signal has asked the node to stop.
+pub(super) fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Drain) -> bool {
     let mut stopping = false;
     for signal in &mut signals {
         // The write that has exceeded `ulimit -f` fails, and its error names the file.
@@ -39,4 +39,5 @@ pub(super) fn handle_signals(mut signals: Signals, stopper: &Stopper, drain: &Dr
         );
         if signal == SIGTERM { drain.start() } else { stopper.stop() }
     }
+    stopping
 }

@@ -34,7 +34,7 @@ pub struct MemberView {
 pub struct PlacementView {
     /// Counts the views since the start of this node.
     pub sequence: u64,
-    /// `None` until the initial nodes of a new cluster have all found each other.
+    /// `None` until the cluster is founded.
     pub topology: Option<Arc<Topology>>,
     pub members: Vec<MemberView>,
     /// Peer addresses of the initial nodes that have not joined yet.

@@ -5,6 +5,7 @@
 mod prerequisite;
 
 mod identity;
+mod names;
 mod node;
 mod pipelines;
 mod preflight;

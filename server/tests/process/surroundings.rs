@@ -13,7 +13,7 @@ use coronet_net::client::blocking::Client;
 use coronet_server::daemon::DevCommand;
 
 use crate::support::{
-    Node, PROCESS_TIMEOUT, build_command, create_dir, exchange_text, list_children,
+    Node, PROCESS_TIMEOUT, assert_refusal, build_command, create_dir, exchange_text, list_children,
     reserve_cluster_ports, reserve_port, run_to_end, wait_for, wait_for_line,
 };
 
@@ -148,10 +148,41 @@ fn example_file_is_valid_and_connections_fit_the_limit_of_open_files() {
 }
 
 #[test]
+fn mistyped_variable_stops_the_start() {
+    let dir = create_dir();
+    for (mistyped, intended) in [
+        ("CORONET_CLUSTER_INITIAL_NODE", "CORONET_CLUSTER_INITIAL_NODES?"),
+        ("CORONET_CLSUTER_INITIAL_NODES", "CORONET_CLUSTER_INITIAL_NODES?"),
+        ("CORONET_INITIAL_NODES", "CORONET_CLUSTER_INITIAL_NODES?"),
+        ("CORONET_CLUSTER_CREAT", "CORONET_CLUSTER_CREATE?"),
+        ("CORONET_CLUSTER_SEED_ADDRESSES", "did you mean"),
+        ("CORONET_CLUSTER_CREATE", "true or false"),
+    ] {
+        let mut command = build_command();
+        command.env(mistyped, "127.0.0.1:1").arg("--data-dir").arg(dir.path());
+        assert_refusal(&run_to_end(&mut command), 64, &[mistyped, intended]);
+    }
+}
+
+#[test]
+fn settings_file_cannot_found_a_cluster() {
+    let dir = create_dir();
+    let file = dir.path().join("coronet.toml");
+    std::fs::write(&file, "cluster.create = true").unwrap();
+    let output = run_to_end(build_command().arg("--config").arg(file));
+    assert_refusal(&output, 64, &["coronet cluster create"]);
+}
+
+#[test]
 fn foreign_variables_do_not_prevent_the_start() {
     let dir = create_dir();
     let mut command = build_command();
     command.env("CORONET_PORT", "tcp://10.0.0.9:4720").env("CORONET_KEYSPACE", "carts");
+    for name in
+        ["SERVICE_HOST", "CLUSTER_PORT_4720_TCP_ADDR", "RESP_SERVICE_PORT_REDIS", "ADDR", "IMAGE"]
+    {
+        command.env(format!("CORONET_{name}"), "other");
+    }
     let args = ["--data-dir", dir.path().to_str().unwrap()];
     Node::start_with(&mut command, reserve_port(), &args).stop();
 }

@@ -196,7 +196,7 @@ fn fetch_topology(
 fn assign_partitions(topology: &TopologyReply) -> Result<(Vec<Target>, Routes), BenchError> {
     let table = PlacementTable::decode(&topology.table).map_err(|_| {
         BenchError::Refused(
-            "the cluster is not bootstrapped yet: start all of its initial nodes".to_owned(),
+            "the cluster is not bootstrapped yet: `coronet status` says what to do".to_owned(),
         )
     })?;
     let mut targets: BTreeMap<NodeId, Target> = BTreeMap::new();

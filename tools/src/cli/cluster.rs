@@ -88,7 +88,9 @@ impl NodeJson {
 }
 
 pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, CliError> {
-    let topology = client.topology().await?.unwrap_or_else(|| build_standalone_topology(client));
+    let topology = client.topology().await?;
+    let is_unfounded = topology.as_ref().is_some_and(|topology| topology.table.is_none());
+    let topology = topology.unwrap_or_else(|| build_standalone_topology(client));
     let configured = fetch_configured_replicas(client, &topology).await;
     let replica_status = match topology.replicas {
         1 => ReplicaStatus::default(),
@@ -126,6 +128,11 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
             nodes: topology.nodes.iter().map(|node| MemberJson::new(node, &releases)).collect(),
         };
         print_json(&json)?;
+    } else if is_unfounded {
+        // Advice on versions and replicas would mislead.
+        let text =
+            format_status(&topology, &releases, &health, count_partitions(client, &topology));
+        print((text + &concerns.format_text()).as_bytes())?;
     } else {
         let mut text =
             format_status(&topology, &releases, &health, count_partitions(client, &topology));
@@ -225,7 +232,8 @@ fn format_status(
             let missing = topology.missing.join(", ");
             format!("no placement yet: start the initial nodes {missing}")
         }
-        None => "standalone".to_owned(),
+        None if topology.nodes.iter().all(|node| node.address == "-") => "standalone".to_owned(),
+        None => "no placement yet: the cluster is not founded".to_owned(),
     };
     let mut text = format!(
         "{alive} of {nodes} nodes alive, {} of each key, {partitions} partitions, \
@@ -322,7 +330,7 @@ pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliErr
     let Some(table) = &topology.table else {
         return Err(CliError::new(
             Exit::Unavailable,
-            "the cluster is not bootstrapped yet: start all of its initial nodes",
+            "the cluster is not bootstrapped yet: `coronet status` says what to do",
         ));
     };
     let configured = fetch_configured_replicas(client, &topology).await;

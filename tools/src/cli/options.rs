@@ -79,7 +79,7 @@ pub enum Command {
     /// Show how partitions are placed on nodes. Exits with code 8 if replicas share a rack although
     /// there are enough racks.
     Ring(RingArgs),
-    /// Add and remove nodes while the cluster serves requests.
+    /// Found a cluster, and add and remove nodes while it serves requests.
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Replicate asynchronously between clusters in several regions.

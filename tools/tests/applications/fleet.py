@@ -66,8 +66,8 @@ class Fleet(ExitStack):
             if number not in self.hosts:
                 self.add_host(number)
             cpu = cpus[number % len(cpus)]
-            command = f"nsenter --net --target {self.hosts[number].pid} {CORONETD} --config coronet.toml"
-            command += f" --data-dir {number} --cores {cpu}-{cpu}"
+            command = f"nsenter --net --target {self.hosts[number].pid} env CORONET_CLUSTER_CREATE=true {CORONETD}"
+            command += f" --config coronet.toml --data-dir {number} --cores {cpu}-{cpu}"
             with (self.directory / f"{number}.log").open("a") as log:
                 self.nodes[number] = self.spawn(command.split(), cwd=self.directory, stderr=log)
         for number in self.nodes:

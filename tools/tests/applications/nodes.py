@@ -87,6 +87,7 @@ class Nodes(AbstractContextManager["Nodes"]):
         self.settings["write_allow_volatile_disk"] = "true"
         if count > 1:
             self.settings["cluster_initial_nodes"] = ",".join(f"127.0.0.1:{port - 4}" for port in self.ports)
+            self.settings["cluster_create"] = "true"
 
     def __enter__(self) -> Nodes:
         try:

@@ -14,7 +14,7 @@ use crate::{run_line, split_words, start_node};
 const HARMLESS: &str = "\
     put other v; get other; mget other; delete other; mutate count increment; ls; watch --once --position-file position; \
     shell; status; ring; route other; ping; stats; top --once; scrub --now; repair; compact; \
-    cluster plan; cluster commit; cluster status; cluster cancel; cluster refound; cluster upgrade; \
+    cluster create; cluster plan; cluster commit; cluster status; cluster cancel; cluster refound; cluster upgrade; \
     cluster detach absent --name test; cluster standalone absent; \
     region add west 127.0.0.1:1; region status; region relay; dev add; dev kill 2; dev start 2; \
     keyspace create new; keyspace set new --r 1; keyspace ls; config get; config set log.level info; \

@@ -194,14 +194,11 @@ fn listed_node_on_an_empty_disk_replaces_its_former_self_only_at_a_commit() {
 }
 
 #[test]
-fn empty_node_that_has_started_before_the_members_joins_at_its_restart() {
+fn empty_node_that_has_started_before_the_members_joins_them() {
     let (fleet, nodes) = Fleet::start();
     nodes.into_iter().for_each(Server::kill9);
-    let early = fleet.start_node(2, "new");
+    let _early = fleet.start_node(2, "new");
     let _members = [0, 1].map(|host| fleet.start_node(host, "disk"));
-    wait_until("the log has the advice", || early.read_log().contains("once it is restarted"));
-    early.kill9();
-    let _restarted = fleet.start_node(2, "new");
     wait_until("the node serves", || run_coronet(&fleet.clients[2], &["get", "1"]).stdout == b"v");
 }
 

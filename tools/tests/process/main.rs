@@ -28,6 +28,7 @@ mod examples;
 mod feed;
 mod files;
 mod fleet;
+mod founding;
 mod full_disk;
 mod identity;
 mod inputs;

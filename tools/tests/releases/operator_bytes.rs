@@ -45,6 +45,7 @@ fn cluster_has_fixed_bytes() {
         ("region_state", ClusterRequest::RegionState { known_version: 3 }),
         ("relay", ClusterRequest::Relay { node: NodeId(4), message: b"message" }),
         ("relay_report", ClusterRequest::RelayReport(b"report")),
+        ("create", ClusterRequest::Create),
     ] {
         pin_request(&format!("cluster.{name}"), Request::Cluster(request));
     }

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use signal_hook::consts::SIGTERM;
 
+use crate::config::CREATE_VARIABLE;
 use crate::daemon::DevArgs;
 use crate::rt::executor::available_cpus;
 
@@ -52,6 +53,7 @@ pub(super) fn spawn_node(
         .args(["--cores", &choose_data_cores(&args.cores, index, &available_cpus())])
         .env("CORONET_LISTEN_PEERS", format_loopback(port + 1))
         .env("CORONET_LISTEN_HTTP", format_loopback(port + 2))
+        .env(CREATE_VARIABLE, "true")
         .env("CORONET_WRITE_ALLOW_VOLATILE_DISK", "true")
         .env("CORONET_CLUSTER_REPLICAS", args.replicas.to_string())
         .env("CORONET_CLUSTER_RACK", format!("rack-{}", index + 1))

@@ -17,6 +17,8 @@ use crate::node::message::control_layout::ControlLayout;
 pub struct ClusterConfig {
     /// Must be equal on all initial nodes.
     pub bootstrap: BootstrapConfig,
+    /// The node is empty, and founds a cluster only at an operator's command.
+    pub awaits_founding: bool,
     /// The member entry that this node gossips about itself.
     pub me: Member,
     pub stored: StoredCluster,

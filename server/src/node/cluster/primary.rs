@@ -127,6 +127,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.coordination.links_mut().reset_link(node);
         }
         self.refresh_placement();
+        self.membership.report_wait(self.coordination.links());
         self.membership.gossip_with_unknown_nodes(self.coordination.links_mut());
         if is_member {
             self.membership.report_all_reached();
@@ -197,6 +198,11 @@ impl<E: NodeEnv> ClusterState<E> {
         let members = self.membership.members();
         match command {
             ClusterCommand::View => self.membership.send_view(reply_to),
+            ClusterCommand::Create => {
+                if self.membership.on_create_request(reply_to, self.coordination.links()) {
+                    self.on_topology_adopted();
+                }
+            }
             ClusterCommand::Change(_) if self.coordination.links().is_rejected() => {
                 let text =
                     "the cluster refuses this node as a copy or as removed: use another node";

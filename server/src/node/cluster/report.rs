@@ -79,7 +79,10 @@ impl<E: NodeEnv> Cluster<E> {
     pub(in crate::node) fn assess_health(&self) -> ClusterHealth {
         let state = self.state();
         let members = state.membership.members();
-        let Some(topology) = members.topology() else { return ClusterHealth::default() };
+        let Some(topology) = members.topology() else {
+            let exclusion = state.membership.founding().find_wait(state.coordination.links());
+            return ClusterHealth { exclusion, ..ClusterHealth::default() };
+        };
         let mut behind = members.iter().filter(|member| member.topology < topology.version());
         let reachable =
             members.placement_view().members.iter().filter(|member| member.is_reachable);

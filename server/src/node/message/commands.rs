@@ -38,6 +38,7 @@ impl From<&KeyspaceRequest<'_>> for KeyspaceCommand {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterCommand {
     View,
+    Create,
     /// An encoded command for the topology log.
     Change(Vec<u8>),
     RegionState {
@@ -54,6 +55,7 @@ impl From<&ClusterRequest<'_>> for ClusterCommand {
     fn from(request: &ClusterRequest<'_>) -> Self {
         match request {
             ClusterRequest::View => ClusterCommand::View,
+            ClusterRequest::Create => ClusterCommand::Create,
             ClusterRequest::Change(command) => ClusterCommand::Change(command.to_vec()),
             &ClusterRequest::RegionState { known_version } => {
                 ClusterCommand::RegionState { known_version }

@@ -291,6 +291,7 @@ fn build_cluster_config(
 ) -> ClusterConfig {
     ClusterConfig {
         bootstrap: settings.to_bootstrap_config(identity.partitions),
+        awaits_founding: false,
         me,
         stored,
         replicas: settings.default_replicas(),

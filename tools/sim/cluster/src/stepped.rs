@@ -73,6 +73,7 @@ pub fn build_cluster_config(config: &ShardConfig, stored: StoredCluster) -> Clus
     };
     ClusterConfig {
         bootstrap: BootstrapConfig::standalone(config.partitions),
+        awaits_founding: false,
         me,
         stored,
         replicas: 1,

@@ -1,10 +1,11 @@
-//! `coronet cluster`: adds and removes nodes while the cluster serves requests.
+//! `coronet cluster`: founds a cluster, and adds and removes nodes while it serves requests.
 //!
 //! Each command begins with one node's `view` of the cluster. `plan` computes the next placement
 //! table here, and `preview` describes it with the sizes that the nodes report. The cluster
 //! receives the finished placement table, and refuses it if the topology has changed since.
 //! `progress` follows the change.
 
+mod create;
 mod plan;
 mod preview;
 mod progress;
@@ -41,6 +42,9 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Found a new, empty cluster of the nodes in cluster.initial_nodes. Start them all, then run
+    /// this once against one of them.
+    Create,
     /// Show what a change of nodes would move. Nodes that were started with `coronetd --join` and
     /// have no data yet are included. Changes nothing.
     Plan(ChangeArgs),
@@ -121,6 +125,7 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
     match command {
         ClusterCommand::Identity(command) => return super::identity::run(command),
         ClusterCommand::Upgrade(args) => return raise_version(client, args).await,
+        ClusterCommand::Create => create::create_cluster(client).await?,
         ClusterCommand::Refound(args) => refound_log(client, &view.await?, args).await?,
         ClusterCommand::Plan(args) => drop(print_plan(&view.await?, args, "would move").await?),
         ClusterCommand::Commit(args) => {

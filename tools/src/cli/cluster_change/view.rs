@@ -140,6 +140,6 @@ impl ClusterView {
 }
 
 fn build_bootstrap_error() -> CliError {
-    let text = "the cluster is not bootstrapped yet: start all of its initial nodes";
+    let text = "the cluster is not bootstrapped yet: `coronet status` says what to do";
     CliError::new(Exit::Unavailable, text)
 }

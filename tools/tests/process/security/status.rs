@@ -34,3 +34,20 @@ fn status_fails_for_the_expiring_certificate_of_every_node() {
     let is_expected = |found: &Value| found["kind"] == "certificate" && found["address"] == other;
     assert!(json["concerns"].as_array().unwrap().iter().any(is_expected), "{json}");
 }
+
+#[test]
+fn only_an_admin_founds_a_cluster() {
+    let site = Site::create();
+    let [other, peers @ ..] = find_free_addresses::<3>();
+    let _nodes = [(&site.addr, &peers[0]), (&other, &peers[1])].map(|(addr, peer)| {
+        let settings = [
+            ("CORONET_LISTEN_PEERS", &**peer),
+            ("CORONET_CLUSTER_INITIAL_NODES", &peers.join(",")),
+            ("CORONET_CLUSTER_CREATE", "false"),
+        ];
+        site.start_node(addr, &settings)
+    });
+    site.expect_failure(&format!("{} cluster create", super::SHOP), 7, "admin");
+    site.expect_success(&format!("{} cluster create", super::ADMIN));
+    site.wait_for_success("the cluster is healthy", &format!("{} status", super::ADMIN));
+}

@@ -72,6 +72,7 @@ impl Members {
                 mark(Mark::ViewRestored);
                 Gossip::restore(me, bootstrap, stored)?
             }
+            None if config.awaits_founding => Gossip::awaiting_founding(me, bootstrap),
             None => Gossip::new(me, bootstrap),
         };
         let is_founding = gossip.topology().is_none() && !seeded(Bug::EmptyFounderCounts);

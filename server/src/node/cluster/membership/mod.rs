@@ -5,7 +5,7 @@
 //! which nodes coordinators can rely on. [`topology`] takes part in the log that changes the
 //! cluster ([`topology_log`]), for operators ([`pending_changes`]) and for nodes that are away for
 //! too long ([`absences`]). [`upgrade`] raises the cluster version. [`clock`] compares the clocks
-//! of the nodes and tells the data cores the time.
+//! of the nodes and tells the data cores the time. [`founding`] begins a new cluster.
 //!
 //! Guarantees: a node counts as alive only while messages can travel both ways. Its heartbeats
 //! count only while all its data cores make progress and can store. A node whose stored view of the
@@ -13,6 +13,7 @@
 
 mod absences;
 mod clock;
+mod founding;
 mod gossip;
 mod identity;
 mod members;
@@ -39,6 +40,7 @@ use crate::node::state_file::CLUSTER_VIEW;
 use crate::node::{NodeEnv, ReplyAddress};
 use absences::Absences;
 use clock::ClockDriver;
+use founding::Founding;
 pub use gossip::ALL_REACHED;
 pub use identity::{IdentityError, check_identity};
 pub(super) use members::{Members, is_comparable};
@@ -62,6 +64,7 @@ pub(super) struct Membership<E: NodeEnv> {
     absences: Absences,
     upgrade: UpgradeDriver,
     clock: ClockDriver<E>,
+    founding: Founding<E>,
     /// The last epoch that was written to the log.
     reported_epoch: Epoch,
     /// [`ALL_REACHED`] was written to the log.
@@ -91,6 +94,7 @@ impl<E: NodeEnv> Membership<E> {
             topology: TopologyDriver::new(me, config.stored.topology_log.as_deref())?,
             pending_changes: PendingChanges::new(env.clone()),
             absences: Absences::new(&config),
+            founding: Founding::new(env.clone(), Rc::clone(&config)),
             reported_epoch: Epoch(0),
             has_reached_all: false,
             env,
@@ -100,6 +104,10 @@ impl<E: NodeEnv> Membership<E> {
 
     pub(super) fn members(&self) -> &Members {
         &self.members
+    }
+
+    pub(super) fn founding(&self) -> &Founding<E> {
+        &self.founding
     }
 
     pub(super) fn upgrade(&self) -> &UpgradeDriver {

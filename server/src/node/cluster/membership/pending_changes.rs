@@ -66,7 +66,7 @@ impl PendingChange {
             |why: &str| (ErrorCode::NotEnoughReplicas, format!("nothing was changed: {why}"));
         let (Some(known), Some(log)) = (members.topology(), driver.log_mut()) else {
             return Err(refuse(
-                "the cluster is not bootstrapped yet: start all of its initial nodes",
+                "the cluster is not bootstrapped yet: `coronet status` says what to do",
             ));
         };
         let is_late = now >= self.deadline;

@@ -14,6 +14,15 @@ use crate::node::cluster::peers::PeerLinks;
 use crate::node::{NodeEnv, ReplyAddress};
 
 impl<E: NodeEnv> Membership<E> {
+    pub fn report_wait(&mut self, links: &PeerLinks) {
+        self.founding.report_wait(&self.members, links);
+    }
+
+    /// Returns whether the cluster was founded.
+    pub fn on_create_request(&mut self, reply_to: ReplyAddress, links: &PeerLinks) -> bool {
+        self.founding.on_request(reply_to, &mut self.members, links)
+    }
+
     pub fn on_topology_message(&mut self, from: NodeId, message: &[u8]) {
         self.topology.open_log(&self.config, &self.members, self.upgrade.heard_version());
         self.topology.on_message(&self.env, &self.members, from, message);

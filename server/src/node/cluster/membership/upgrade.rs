@@ -80,7 +80,7 @@ impl UpgradeDriver {
         version: ClusterVersion,
     ) {
         let Some(topology) = members.topology() else {
-            let text = "the cluster is not bootstrapped yet: start all of its initial nodes";
+            let text = "the cluster is not bootstrapped yet: `coronet status` says what to do";
             return reply_to.send_error(env, ErrorCode::NotEnoughReplicas, text);
         };
         if self.operators.len() >= MAX_WAITING_OPERATORS {

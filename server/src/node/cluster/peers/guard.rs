@@ -122,6 +122,10 @@ impl IdentityGuard {
         matches!(self.standing, Standing::Listening { .. })
     }
 
+    pub(super) fn has_met_member(&self) -> bool {
+        !self.early_origins.is_empty()
+    }
+
     pub(super) fn find_bar(&self) -> Option<&'static str> {
         if let Standing::Barred(reason) = self.standing { Some(reason) } else { None }
     }

@@ -282,9 +282,8 @@ impl<E: NodeEnv> Schema<E> {
         self.amend_request(&mut request);
         let invalid = |text: String| (ErrorCode::InvalidArgument, text);
         let Some(table) = membership.members().placement_table() else {
-            let text = "the cluster is not bootstrapped yet: not all initial nodes have joined; \
-                        start the missing nodes"
-                .to_owned();
+            let text =
+                "the cluster is not bootstrapped yet: `coronet status` says what to do".to_owned();
             return Err((ErrorCode::NotEnoughReplicas, text));
         };
         // A keyspace may wait for nodes that join later.

@@ -102,6 +102,9 @@ fn to_quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
 }
 
 fn describe_missing_nodes(missing: &[String]) -> String {
+    if missing.is_empty() {
+        return "the cluster is not bootstrapped yet: `coronet status` says what to do".to_owned();
+    }
     let missing = missing.join(", ");
     format!("the cluster is not bootstrapped yet: waiting for the initial nodes {missing}")
 }

@@ -60,6 +60,11 @@ impl PeerLinks {
         self.guard.as_deref().is_some_and(IdentityGuard::is_listening)
     }
 
+    /// Whether this node has no topology, but has exchanged a handshake with a node that has one.
+    pub fn has_met_member(&self) -> bool {
+        self.guard.as_deref().is_some_and(IdentityGuard::has_met_member)
+    }
+
     /// Why this node has no links and serves nothing until it restarts.
     pub fn find_bar(&self) -> Option<&'static str> {
         self.guard.as_ref()?.find_bar()
