@@ -49,11 +49,23 @@ fn is_up_to_date(binary: &Path) -> bool {
     sources.split_whitespace().all(|source| read_mtime(Path::new(source)) <= Some(built))
 }
 
-/// Returns a `coronet` command that has not been started.
+/// Returns a `coronet` command that has not been started. `addr` is empty if it needs no node.
 pub fn build_command(addr: &str, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_coronet"));
-    command.env("CORONET_ADDR", addr).args(args).stdin(Stdio::null());
+    command.env_remove("CORONET_ADDR").envs((!addr.is_empty()).then_some(("CORONET_ADDR", addr)));
+    command.args(args).stdin(Stdio::null());
+    stop_ignoring_ctrl_c();
     command
+}
+
+/// A script starts its background jobs with SIGINT ignored. Children inherit that, but no handler.
+fn stop_ignoring_ctrl_c() {
+    static HANDLER: OnceLock<signal_hook::SigId> = OnceLock::new();
+    HANDLER.get_or_init(|| {
+        let always = std::sync::Arc::new(true.into());
+        signal_hook::flag::register_conditional_default(signal_hook::consts::SIGINT, always)
+            .expect("handle SIGINT")
+    });
 }
 
 /// Runs `coronet` and waits for it.
