@@ -121,6 +121,11 @@ pub struct KeyspaceDefinition {
     pub options: Vec<(String, String)>,
 }
 
+pub fn is_valid_name(name: &str) -> bool {
+    (1..=MAX_NAME_BYTES).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte))
+}
+
 impl KeyspaceDefinition {
     pub fn id(&self) -> KeyspaceId {
         KeyspaceId::of(&self.name)
@@ -152,7 +157,7 @@ impl KeyspaceDefinition {
     }
 
     pub fn validate(&self) -> Result<(), KeyspaceError> {
-        if !self.has_valid_name() {
+        if !is_valid_name(&self.name) {
             return Err(KeyspaceError::Name);
         }
         if self.name != DEFAULT_NAME && self.has_reserved_id() {
@@ -167,11 +172,6 @@ impl KeyspaceDefinition {
     fn has_reserved_id(&self) -> bool {
         let id = self.id();
         id.min(id.feed_id()) < KeyspaceId::FIRST_NAMED || id == KeyspaceId::DEFAULT.feed_id()
-    }
-
-    fn has_valid_name(&self) -> bool {
-        (1..=MAX_NAME_BYTES).contains(&self.name.len())
-            && self.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte))
     }
 
     fn is_valid_quorum(&self, count: u8) -> bool {

@@ -17,7 +17,7 @@ use crate::node::access::{NodeName, User, Users};
 use crate::rt::executor::available_cpus;
 use crate::rt::{RtEnv, RtError, TlsThread, log_line, spawn_helper};
 use crate::security::certificate::describe_expiry;
-use crate::security::users_file::read_users;
+use crate::security::users_file::{list_void_grants, read_users, reload_users};
 use crate::security::{NodeTls, ReloadCell, SECONDS_PER_DAY, TlsFiles, unix_seconds};
 
 const FILE_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -131,10 +131,13 @@ fn log_certificate(settings: &NodeTls) {
 fn start_logins(path: PathBuf, cpus: &[usize]) -> Result<LoginThread, DaemonError> {
     let mut watch = FileWatch::new(&[&path]);
     let users = ReloadCell::new(read_users(&path)?);
+    for mistake in list_void_grants(&users.current()) {
+        log_line(format!("coronetd: {mistake}; replace it with `coronet user`"));
+    }
     let thread = LoginThread::start(Arc::clone(&users), cpus).map_err(RtError::from)?;
     let is_outdated = Arc::clone(&thread.is_outdated);
     poll_forever("reload-users", cpus, move || {
-        if let Some(mut loaded) = watch.load_changed(|| read_users(&path)) {
+        if let Some(mut loaded) = watch.load_changed(|| reload_users(&path, &users.current())) {
             log_changed_users(&users.current(), &loaded);
             retain_digests(&users.current(), &mut loaded);
             users.replace(loaded);

@@ -30,6 +30,27 @@ pub fn read_users(path: &Path) -> Result<Users, UsersFileError> {
     users.map_err(|cause| UsersFileError { path: path.to_owned(), cause })
 }
 
+/// Reads the file for a running node. It may retain the grants without effect that the node has
+/// started with, so that a revocation does not wait for their correction.
+pub fn reload_users(path: &Path, current: &Users) -> Result<Users, UsersFileError> {
+    let users = read_users(path)?;
+    let known = list_void_grants(current);
+    match list_void_grants(&users).into_iter().find(|found| !known.contains(found)) {
+        Some(cause) => Err(UsersFileError { path: path.to_owned(), cause }),
+        None => Ok(users),
+    }
+}
+
+/// Describes each grant that fails [`Grant::check_scope`].
+pub fn list_void_grants(users: &Users) -> Vec<String> {
+    let grants = users.values().flat_map(|user| user.grants.iter().map(move |it| (&user.name, it)));
+    let mistakes = grants.filter_map(|(name, grant)| {
+        let error = grant.check_scope().err()?;
+        Some(format!("user {name} has the grant {grant}, but {error}"))
+    });
+    mistakes.collect()
+}
+
 /// The error says what is wrong in which line, without quoting a hash.
 pub fn parse_users(text: &str) -> Result<Users, String> {
     let locate = |offset, cause: &str| format!("line {}: {cause}", find_line_number(text, offset));

@@ -10,7 +10,9 @@ use coronet_net::codec::MAX_CREDENTIAL_BYTES;
 use coronet_net::text::read_lines;
 use coronet_server::node::access::{Grant, Password, User, Users};
 use coronet_server::security::password::hash_password;
-use coronet_server::security::users_file::{format_users, parse_name, read_users};
+use coronet_server::security::users_file::{
+    format_users, list_void_grants, parse_name, read_users,
+};
 
 use super::print;
 use super::replace_file::{SECRET_MODE, replace_file};
@@ -40,7 +42,7 @@ enum UserCommand {
         #[arg(value_parser = parse_name)]
         name: String,
         /// Give the user these rights. Can be repeated.
-        #[arg(long = "grant", value_name = "GRANT")]
+        #[arg(long = "grant", value_name = "GRANT", value_parser = parse_new_grant)]
         grants: Vec<Grant>,
         /// Let the user log in with a certificate from `coronet certs create --client`, not a
         /// password.
@@ -68,12 +70,16 @@ enum UserCommand {
     },
     /// Give a user further rights.
     #[command(after_help = GRANTS_HELP)]
-    Grant { name: String, grant: Grant },
+    Grant {
+        name: String,
+        #[arg(value_parser = parse_new_grant)]
+        grant: Grant,
+    },
     /// Remove a grant, written as `ls` shows it.
     Revoke { name: String, grant: Grant },
     /// Remove a user. Nodes close its connections.
     Rm { name: String },
-    /// List the users and their grants.
+    /// List the users and their grants. Exits with code 8 if a grant cannot match.
     Ls,
 }
 
@@ -82,6 +88,15 @@ struct PasswordSource {
     /// Read the password from standard input instead.
     #[arg(long)]
     password_stdin: bool,
+}
+
+fn parse_new_grant(text: &str) -> Result<Grant, String> {
+    let grant = text.parse::<Grant>().map_err(|error| error.to_string())?;
+    grant.check_scope().map_err(|error| error.to_string())?;
+    if text.split_once('/').is_some_and(|(_, prefix)| prefix.is_empty()) {
+        return Err("the prefix after the / is empty: give one, or omit the / for all keys".into());
+    }
+    Ok(grant)
 }
 
 pub fn run(args: &UserArgs) -> Result<Exit, CliError> {
@@ -94,7 +109,12 @@ pub fn run(args: &UserArgs) -> Result<Exit, CliError> {
     };
     let output = apply_command(&args.command, &mut users)?;
     if matches!(args.command, UserCommand::Ls) {
-        return print(output.as_bytes()).map(|()| Exit::Ok);
+        print(output.as_bytes())?;
+        let mistakes = list_void_grants(&users);
+        return match mistakes.is_empty() {
+            true => Ok(Exit::Ok),
+            false => Err(CliError::new(Exit::Data, mistakes.join("; "))),
+        };
     }
     // A password that nobody has seen would lock its user out.
     super::EXIT_ON_CLOSED_OUTPUT.get_or_init(|| Exit::Data as u8);

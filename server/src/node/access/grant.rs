@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use coronet_ring::KeyspaceId;
+use coronet_ring::keyspace::is_valid_name;
 
 pub(super) const SCRIPT_RIGHT: &str = "script";
 
@@ -52,6 +53,12 @@ pub enum GrantError {
         "monitor applies to the whole node and admin to whole keyspaces: grant them separately"
     )]
     ScopeTooNarrow,
+    #[error("no keyspace can have the name {0:?}: write a grant for each keyspace, or * for all")]
+    InvalidKeyspace(String),
+    #[error(
+        "a prefix is no pattern, and covers all keys that begin with it: omit the * at its end"
+    )]
+    PatternAsPrefix,
 }
 
 /// What a request acts on.
@@ -80,6 +87,16 @@ impl Grant {
     pub(super) fn unlimited(right: Right) -> Self {
         let text = right.name().to_owned();
         Grant { rights: vec![right], has_scripts: false, keyspace: None, prefix: Vec::new(), text }
+    }
+
+    /// Fails if the grant does not cover what it seems to. Parsing accepts it, because a stored file
+    /// of users must not keep a node from starting.
+    pub fn check_scope(&self) -> Result<(), GrantError> {
+        match &self.keyspace {
+            Some(name) if !is_valid_name(name) => Err(GrantError::InvalidKeyspace(name.clone())),
+            _ if self.prefix.ends_with(b"*") => Err(GrantError::PatternAsPrefix),
+            _ => Ok(()),
+        }
     }
 
     /// Whether the grant gives `right` on all keys of the scope that begin with `key`.

@@ -191,3 +191,30 @@ fn generators_on_hosts_get_the_login_without_files_or_arguments() {
         assert!(!hosts.read_arguments().contains(&site.password));
     }
 }
+
+#[test]
+fn grant_that_cannot_match_is_refused_but_stops_no_node() {
+    let site = Site::create();
+    for (grant, cause) in [
+        ("read:carts,orders", "a grant for each keyspace"),
+        ("read:cart*", "a grant for each keyspace"),
+        ("read:carts/eu-*", "no pattern"),
+        ("read:carts/", "is empty"),
+    ] {
+        site.expect_failure(&format!("user grant shop {grant}"), 2, cause);
+        site.expect_failure(&format!("user add ann --grant {grant}"), 2, cause);
+    }
+    let add_user = |name: &str| {
+        let text = std::fs::read_to_string(site.path("users.toml")).unwrap();
+        let user = format!("[{name}]\ncertificate = true\ngrants = ['read:carts,orders']\n");
+        std::fs::write(site.path("users.toml"), text + &user).unwrap();
+    };
+    add_user("old");
+    let node = site.start_node(&site.addr, &[]);
+    wait_for_log(&node, "user old has the grant read:carts,orders");
+    site.expect_failure("user ls", 8, "user old has the grant");
+    add_user("new");
+    wait_for_log(&node, "users.toml: user new has the grant");
+    site.expect_success("user revoke new read:carts,orders");
+    wait_for_log(&node, "user=\"new\"");
+}
