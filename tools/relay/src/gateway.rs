@@ -5,7 +5,9 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_net::codec::ClusterRequest;
+use coronet_net::codec::{
+    ClusterRequest, KeyspaceAction, KeyspaceInfo, KeyspaceReply, KeyspaceRequest, Settings,
+};
 use coronet_ring::Cycle;
 use coronet_ring::region::RegionId;
 
@@ -57,6 +59,20 @@ impl<'a, E: RelayEnv> GatewayClient<'a, E> {
     pub(super) async fn call(&self, request: ClusterRequest<'_>) -> Result<Vec<u8>, RelayError> {
         let connection = self.connection.borrow().clone().ok_or(RelayError::Disconnected)?;
         self.env.call(&connection, request).await
+    }
+
+    pub(super) async fn call_keyspaces(
+        &self,
+        action: KeyspaceAction,
+        name: &str,
+        settings: &[(&str, &str)],
+    ) -> Result<Vec<KeyspaceInfo>, RelayError> {
+        let connection = self.connection.borrow().clone().ok_or(RelayError::Disconnected)?;
+        let mut buffer = Vec::new();
+        let settings = Settings::encode(settings.iter().copied(), &mut buffer);
+        let request = KeyspaceRequest { action, name, settings };
+        let reply = self.env.call_keyspaces(&connection, request).await?;
+        Ok(KeyspaceReply::decode(&reply).map_err(|_| RelayError::Malformed)?.keyspaces)
     }
 
     /// Maintains connection and view; never returns.

@@ -9,12 +9,13 @@ use coronet_ring::region::message::WrittenKey;
 use coronet_ring::region::partners::Partner;
 use coronet_ring::rpc::ReplicaError;
 use coronet_ring::{NodeId, ObjectRef, key_hash};
-use futures_util::future::{join_all, join4};
+use futures_util::future::{join_all, join5};
 use tokio::sync::{Mutex, Semaphore};
 
 use super::comparison::{self, Gaps};
 use super::error::FailureLog;
 use super::gateway::GatewayClient;
+use super::keyspaces::{self, DeclinedKeyspaces};
 use super::route::{Route, RouteEnd, retry_step};
 use super::{RelayEnv, RelayError, journals};
 
@@ -39,9 +40,10 @@ pub(super) enum CopyCause {
 pub(super) struct Inflow<'a, E: RelayEnv> {
     pub env: &'a E,
     pub id: RegionId,
-    home: &'a GatewayClient<'a, E>,
+    pub home: &'a GatewayClient<'a, E>,
     pub partner: GatewayClient<'a, E>,
     pub gaps: Gaps,
+    pub declined: DeclinedKeyspaces,
     /// This region has what the partner's reachable replicas had at this time.
     pub caught_up_at: Cell<Option<Duration>>,
     copy_bytes: Semaphore,
@@ -66,6 +68,7 @@ impl<'a, E: RelayEnv> Inflow<'a, E> {
             failures: FailureLog::new(format!("cannot fetch all writes of {label}")),
             partner: GatewayClient::new(env, label, &partner.addresses, Some(id)),
             gaps: Gaps::default(),
+            declined: DeclinedKeyspaces::default(),
             caught_up_at: Cell::default(),
             listings: Semaphore::new(MAX_CONCURRENT_LISTINGS),
             large_export: Mutex::new(()),
@@ -75,8 +78,9 @@ impl<'a, E: RelayEnv> Inflow<'a, E> {
 
     /// Never returns.
     pub(super) async fn run(&self) {
-        join4(
+        join5(
             self.partner.follow_view(),
+            keyspaces::follow_keyspaces(self),
             journals::follow_journals(self),
             comparison::close_gaps(self),
             comparison::run_rounds(self),

@@ -74,7 +74,8 @@ impl<E: RelayEnv> JournalFollower<'_, E> {
         }
         self.copy_writes(view, &writes).await;
         let has_overlap = self.keyspaces.iter().all(|keyspace| view.can_read_majorities(*keyspace));
-        if is_complete && has_overlap && !inflow.gaps.has_reachable_gap(view) {
+        let has_keyspaces = inflow.declined.list_missing(&route).is_empty();
+        if is_complete && has_overlap && has_keyspaces && !inflow.gaps.has_reachable_gap(view) {
             inflow.caught_up_at.set(Some(started_at));
         }
         Ok(has_more)

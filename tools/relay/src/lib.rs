@@ -4,6 +4,7 @@
 //! the replicas. It fetches a value from one replica, and merges it into all of its own region.
 //!
 //! * [`journals`]: polls the keys that the partner's cores have written, and copies their objects.
+//! * [`keyspaces`]: creates the keyspaces that only the partner has.
 //! * [`comparison`]: anti-entropy between the regions, after a gap in a journal and in rounds.
 //! * [`export`], [`clearance`]: bring each tombstone to every replica of every partner, and then
 //!   permit its collection.
@@ -25,6 +26,7 @@ mod fill;
 mod gateway;
 mod inflow;
 mod journals;
+mod keyspaces;
 mod route;
 mod view;
 
@@ -32,7 +34,7 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::time::Duration;
 
-use coronet_net::codec::ClusterRequest;
+use coronet_net::codec::{ClusterRequest, KeyspaceRequest};
 use coronet_ring::Cycle;
 use coronet_ring::region::message::RelayReport;
 use futures_util::future::{join, join_all, select};
@@ -41,6 +43,7 @@ pub use error::RelayError;
 pub use fill::{Fill, FillOutcome};
 use gateway::GatewayClient;
 use inflow::Inflow;
+pub use keyspaces::{SCRATCH_PREFIX, is_scratch_keyspace};
 pub use view::RegionView;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -56,6 +59,13 @@ pub trait RelayEnv {
         &self,
         connection: &Self::Connection,
         request: ClusterRequest<'_>,
+    ) -> Result<Vec<u8>, RelayError>;
+
+    /// Like [`Self::call`]. A refusal has the text of the node.
+    async fn call_keyspaces(
+        &self,
+        connection: &Self::Connection,
+        request: KeyspaceRequest<'_>,
     ) -> Result<Vec<u8>, RelayError>;
 
     /// Monotonic time.

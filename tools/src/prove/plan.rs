@@ -175,9 +175,11 @@ impl<'a> Plan<'a> {
         );
         let mut warnings = self.collect_warnings();
         let names = keyspaces.iter().map(|keyspace| &keyspace.name);
-        warnings.extend(names.filter(|name| name.starts_with(scratch::NAME_PREFIX)).map(|name| {
-            format!("if a killed run has left {name}, run `coronet keyspace drop {name} --yes`")
-        }));
+        warnings.extend(names.filter(|name| name.starts_with(coronet_relay::SCRATCH_PREFIX)).map(
+            |name| {
+                format!("if a killed run has left {name}, run `coronet keyspace drop {name} --yes`")
+            },
+        ));
         text.extend(warnings.iter().map(|warning| format!("warning     {warning}\n")));
         text
     }

@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, SystemTime};
 
 use coronet_net::codec::KeyspaceInfo;
+use coronet_relay::SCRATCH_PREFIX;
 use coronet_ring::KeyspaceId;
 
 use super::block_on;
@@ -11,7 +12,6 @@ use crate::common::exit::CliError;
 use crate::common::login::Login;
 use crate::common::print_progress;
 
-pub const NAME_PREFIX: &str = "prove-";
 const MAX_DROP_RETRIES: usize = 4;
 const DROP_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
@@ -20,7 +20,7 @@ pub fn choose_name(existing: &[KeyspaceInfo]) -> String {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let date = now.split('T').next().unwrap_or_default();
     loop {
-        let name = format!("{NAME_PREFIX}{date}-{:08x}", RandomState::new().hash_one(0) as u32);
+        let name = format!("{SCRATCH_PREFIX}{date}-{:08x}", RandomState::new().hash_one(0) as u32);
         if existing.iter().all(|keyspace| keyspace.id != KeyspaceId::of(&name)) {
             return name;
         }

@@ -9,7 +9,7 @@ use coronet_net::client::blocking::Client;
 
 use crate::cluster::{Cluster, wait_until};
 use crate::support::{Background, build_command};
-use crate::{expect_failure, expect_warning, run_line};
+use crate::{expect_failure, expect_warning, run_line, wait_for_stdout, wait_for_success};
 
 /// Cycles of garbage collection take 1 s.
 const SETTINGS: &[(&str, &str)] =
@@ -137,6 +137,49 @@ fn pair_regions(east: &Region, west: &Region) -> WideAreaNetwork {
         assert!(messages.contains("warning: deleted keys return"), "{messages}");
     }
     network
+}
+
+#[test]
+fn new_keyspace_reaches_the_other_region_unless_that_has_dropped_it() {
+    let [east, west] = [(); 2].map(|()| Region::start::<1>());
+    for line in ["keyspace create local", "keyspace drop local --yes"] {
+        run_line(&west.addr, line);
+    }
+    pair_regions(&east, &west);
+    for line in ["local", "prove-2030-01-31-0123abcd", "carts --lww --ttl 1h"] {
+        run_line(&east.addr, &format!("keyspace create {line}"));
+    }
+    run_line(&east.addr, "put order paid --keyspace carts");
+    wait_for_stdout("the key arrives", &west.addr, "get order --keyspace carts", "paid");
+    wait_until("the relay declines", || {
+        west.relay.read_log().matches("not replicated").count() == 2
+    });
+    wait_for_stdout("the lag is known", &west.addr, "region status", "have arrived");
+    let listed = run_line(&west.addr, "keyspace ls");
+    assert!(listed.lines().count() == 2 && listed.contains("conflicts=lww  ttl=1h"), "{listed}");
+    expect_warning(&west.addr, "region status", "keyspace local of region east is not in this");
+    run_line(&east.addr, "keyspace set carts --ttl 2h");
+    expect_warning(&west.addr, "region status", "ttl=1h here and ttl=2h in region east");
+}
+
+#[test]
+fn region_that_cannot_create_a_keyspace_has_not_caught_up() {
+    let east = Region::start::<1>();
+    let mut west = Cluster::start_with::<2>(2, SETTINGS);
+    let addr = &west.addresses().remove(0);
+    run_line(&east.addr, "keyspace create carts");
+    run_line(&east.addr, "put control 1");
+    wait_for_success("west adds east", addr, &format!("region add east {} --yes", east.addr));
+    wait_for_success("east adds west", &east.addr, &format!("region add west {addr} --yes"));
+    // A new keyspace needs a majority.
+    west.kill_node(1);
+    let relay = start_relay(&west);
+    wait_until("the relay fails", || relay.read_log().contains("cannot create a keyspace"));
+    wait_for_stdout("the relay reports", addr, "region status --json", r#""relay_active":true"#);
+    assert!(run_line(addr, "region status").contains("not caught up"));
+    west.restart_node(1);
+    wait_for_stdout("the relay catches up", addr, "region status", "have arrived");
+    assert!(run_line(addr, "keyspace ls").contains("carts"));
 }
 
 #[test]

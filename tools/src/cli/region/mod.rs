@@ -3,6 +3,7 @@
 //! `add` and `remove` change only the topology of the region at `--addr`. Two regions exchange
 //! objects while each lists the other, so either operator can end that alone.
 
+mod keyspaces;
 mod overlap;
 mod relay_env;
 pub(super) mod restore;
@@ -53,7 +54,8 @@ pub enum RegionAction {
         #[arg(long)]
         yes: bool,
     },
-    /// Show how far this region is behind each other one. Exits with code 5 if no relay is active.
+    /// Show how far this region is behind each other one. Exits with code 5 if no relay is active,
+    /// or a lag exceeds 5 minutes.
     Status {
         /// Print JSON.
         #[arg(long)]
@@ -80,7 +82,10 @@ pub async fn run(addr: &str, action: &RegionAction) -> Result<Exit, CliError> {
             let exit = print_status(&RegionStatus::new(&home), *json)?;
             // A monitoring script must not wait for a region that is cut off.
             if !json {
-                for warning in time_offset::list_warnings(&client, &home).await {
+                let times = time_offset::list_warnings(&client, &home);
+                let (times, keyspaces) =
+                    join(times, keyspaces::list_warnings(&client, &home)).await;
+                for warning in times.iter().chain(&keyspaces) {
                     eprintln!("warning: {warning}");
                 }
             }
@@ -197,5 +202,5 @@ fn print_status(status: &RegionStatus, json: bool) -> Result<Exit, CliError> {
         text if text.is_empty() => print(b"no other regions: see `coronet region add --help`\n")?,
         text => print(text.as_bytes())?,
     }
-    Ok(if status.is_relay_missing() { Exit::Unavailable } else { Exit::Ok })
+    Ok(if status.is_relay_missing() || status.is_late() { Exit::Unavailable } else { Exit::Ok })
 }

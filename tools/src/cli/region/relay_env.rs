@@ -5,8 +5,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anstream::eprintln;
 use coronet_net::ErrorCode;
-use coronet_net::client::{Client, ClientError};
-use coronet_net::codec::ClusterRequest;
+use coronet_net::client::{Client, ClientError, RequestOptions};
+use coronet_net::codec::{ClusterRequest, KeyspaceRequest, Request};
 
 use crate::common::login::Login;
 use coronet_relay::{RelayEnv, RelayError};
@@ -77,6 +77,15 @@ impl RelayEnv for TokioRelayEnv {
             return Err(RelayError::TooLarge { bytes: message.len(), limit });
         }
         Ok(client.call_cluster(request).await?)
+    }
+
+    async fn call_keyspaces(
+        &self,
+        client: &Client,
+        request: KeyspaceRequest<'_>,
+    ) -> Result<Vec<u8>, RelayError> {
+        let reply = client.send_raw(&Request::Keyspace(request), &RequestOptions::new()).await?;
+        Ok(reply.body)
     }
 
     fn now(&self) -> Duration {

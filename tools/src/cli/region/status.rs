@@ -8,6 +8,9 @@ use serde::Serialize;
 use super::fetch_view;
 use coronet_relay::RegionView;
 
+/// As for the concern `region_lag` of a node.
+const MAX_LAG_SECONDS: f64 = 300.0;
+
 #[derive(Serialize)]
 pub struct RegionStatus {
     relay_active: bool,
@@ -41,6 +44,10 @@ impl RegionStatus {
 
     pub(super) fn is_relay_missing(&self) -> bool {
         !self.relay_active && !self.regions.is_empty()
+    }
+
+    pub(super) fn is_late(&self) -> bool {
+        self.regions.iter().any(|region| region.lag_seconds > Some(MAX_LAG_SECONDS))
     }
 
     pub fn format_text(&self) -> String {

@@ -5,13 +5,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Env, TaskClass};
-use coronet_net::codec::ClusterRequest;
+use coronet_net::codec::{ClusterRequest, KeyspaceRequest, Request};
+use coronet_net::{RequestHeader, Status};
 use coronet_ring::topology::Command;
 use coronet_sim::SimEnv;
 
 use super::clients::Directory;
 use super::rebalance::{send_command, send_request};
-use super::requests::connect;
+use super::requests::{RESPONSE_TIMEOUT, connect, with_timeout};
 use super::world::World;
 use crate::Client;
 use crate::record::{EventKind, Lane, Recorder};
@@ -153,6 +154,24 @@ impl RelayEnv for SimRelayEnv {
         let reply = send_request(&self.process, &connection.client, request).await;
         self.cross_network(connection.region).await?;
         reply.ok_or_else(|| RelayError::Call("the gateway has failed the request".to_owned()))
+    }
+
+    async fn call_keyspaces(
+        &self,
+        connection: &SimConnection,
+        request: KeyspaceRequest<'_>,
+    ) -> Result<Vec<u8>, RelayError> {
+        self.cross_network(connection.region).await?;
+        let request = Request::Keyspace(request);
+        let header = RequestHeader::new(request.op(), 0);
+        let call = connection.client.call(&request, &header, None);
+        let reply = with_timeout(&self.process, RESPONSE_TIMEOUT, call).await.flatten();
+        self.cross_network(connection.region).await?;
+        let reply = reply.ok_or(RelayError::Disconnected)?;
+        match reply.header.status {
+            Status::Ok => Ok(reply.body),
+            _ => Err(RelayError::Call(String::from_utf8_lossy(&reply.body).into_owned())),
+        }
     }
 
     fn now(&self) -> Duration {
