@@ -6,6 +6,8 @@ use std::io::{self, Read};
 use anstream::eprintln;
 use coronet_net::text::{decode_text, format_bytes, format_millis_setting, parse_lifetime};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
 
 use super::keys::{Distribution, KeyPicker, MAX_KEYS, ValueSizes};
 use super::presets;
@@ -197,7 +199,13 @@ impl Workload {
     }
 
     pub fn from_toml(text: &str) -> Result<Workload, WorkloadError> {
-        let mut workload: Workload = toml::from_str(text)?;
+        let mut table = DeTable::parse(text)?;
+        lower_case(table.get_mut())?;
+        let parsed = Workload::deserialize(toml::de::Deserializer::from(table));
+        let mut workload = parsed.map_err(|mut error| {
+            error.set_input(Some(text));
+            error
+        })?;
         workload.validate()?;
         workload.value_size = workload.list_sizes().mean();
         Ok(workload)
@@ -293,6 +301,23 @@ impl Workload {
             fields: self.fields,
         }
     }
+}
+
+/// Leaves the name of the workload, and units, in which `m` and `M` differ.
+fn lower_case(table: &mut DeTable<'_>) -> Result<(), WorkloadError> {
+    for (name, mut value) in std::mem::take(table) {
+        let lower = name.get_ref().to_ascii_lowercase();
+        match (lower.as_str(), value.get_mut()) {
+            ("distribution", DeValue::String(word)) => word.to_mut().make_ascii_lowercase(),
+            ("mix", DeValue::Table(mix)) => lower_case(mix)?,
+            _ => {}
+        }
+        if table.insert(Spanned::new(name.span(), lower.into()), value).is_some() {
+            let text = "a field is in the file twice, in upper and in lower case: remove one";
+            return Err(WorkloadError::Inconsistent(text));
+        }
+    }
+    Ok(())
 }
 
 fn read_file(path: &str) -> io::Result<String> {

@@ -43,7 +43,7 @@ impl<'a> YcsbFile<'a> {
     /// Also returns the names of the properties that have no effect.
     pub fn into_workload(mut self) -> Result<(Workload, Vec<String>), String> {
         self.take("workload", "site.ycsb.workloads.CoreWorkload", |class| {
-            class.ends_with(".CoreWorkload").then_some(())
+            class.to_lowercase().ends_with(".coreworkload").then_some(())
         })?;
         let distribution =
             self.take("requestdistribution", "uniform, zipfian, latest or sequential", |name| {
