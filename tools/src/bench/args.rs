@@ -13,6 +13,7 @@ use crate::common::args::{
     parse_size,
 };
 
+pub(super) const DEFAULT_PREFIX: &str = "bench:";
 /// Options that the drivers of memcached, etcd and Cassandra have no equivalent for.
 const REPLICATION_OPTIONS: [&str; 4] = ["durability", "r", "w", "strict"];
 
@@ -121,7 +122,7 @@ pub struct RunArgs {
     #[arg(long)]
     pub zipf: Option<f64>,
     /// Start every key with this prefix.
-    #[arg(long, default_value = "bench:")]
+    #[arg(long, default_value = DEFAULT_PREFIX)]
     pub prefix: String,
     /// Measure for this many seconds. Defaults to 10 without --requests, 3 with --p99.
     #[arg(long, value_parser = parse_period)]
@@ -213,6 +214,9 @@ pub struct RunArgs {
     #[arg(long, value_name = "HOST:PORT,..", group = "other_server")]
     #[arg(conflicts_with_all = REPLICATION_OPTIONS)]
     pub cassandra: Option<String>,
+    /// Replace values that the keys have from other clients.
+    #[arg(long)]
+    pub yes: bool,
     /// With `worker`: ssh has started this process, and the login arrives on standard input.
     #[arg(long, hide = true)]
     pub remote: bool,

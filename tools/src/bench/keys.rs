@@ -107,6 +107,10 @@ impl KeyFormat {
         KeyFormat { prefix: prefix.as_bytes().to_vec(), width }
     }
 
+    pub fn count_digits(&self) -> usize {
+        self.width
+    }
+
     /// Replaces the content of `key`.
     #[inline]
     pub fn write(&self, number: u64, key: &mut Vec<u8>) {
@@ -165,6 +169,11 @@ pub struct Values {
 const PATTERN_OFFSETS: u64 = 1 << 22;
 /// Each value starts with its key number.
 const STAMP_BYTES: usize = 8;
+
+/// Whether the value begins as those that any workload has for this key.
+pub fn has_stamp(number: u64, value: &[u8]) -> bool {
+    value.iter().zip(number.to_le_bytes()).all(|(byte, stamp)| *byte == stamp)
+}
 
 impl Values {
     pub fn new(sizes: ValueSizes, compressible: u8) -> Values {

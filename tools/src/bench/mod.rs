@@ -30,6 +30,7 @@ mod dialer;
 pub mod driver;
 mod environment;
 mod etcd;
+pub mod foreign;
 mod generator;
 pub mod histogram;
 pub(crate) mod hosts;

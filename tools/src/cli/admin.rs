@@ -121,6 +121,11 @@ pub async fn accept_loss(client: &Client, args: &AcceptLossArgs) -> Result<Exit,
     let reply = send_admin_request(client, AdminRequest::AcceptLoss).await?;
     let ranges = reply.get("accepted_ranges").unwrap_or(0);
     print_reply(&reply, args.json, format!("accepted the loss of {ranges} key ranges\n"))?;
+    if ranges == 0 {
+        return Err(CliError::usage(
+            "this node has no quarantined keys: pass the --addr of the node that `coronet status` names",
+        ));
+    }
     Ok(Exit::Ok)
 }
 

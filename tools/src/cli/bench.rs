@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use coronet_net::text::read_text;
 
-use super::{print, print_json};
+use super::confirm::confirm_replacement;
+use super::{print, print_json, start_runtime};
 use crate::bench::args::{BenchArgs, BenchCommand, CompareArgs, RunArgs};
 use crate::bench::compare::{Verdict, compare_runs};
 use crate::bench::driver::BenchError;
+use crate::bench::foreign::find_foreign_key;
 use crate::bench::report::Report;
 use crate::bench::session::Session;
 use crate::bench::{page, worker};
@@ -29,6 +31,9 @@ pub fn run(addr: &str, keyspace: &str, args: &BenchArgs) -> Result<Exit, CliErro
 }
 
 fn run_measurements(job: worker::Job, args: &RunArgs) -> Result<Exit, CliError> {
+    if !args.yes {
+        confirm_replacement(start_runtime()?.block_on(find_foreign_key(&job, args)))?;
+    }
     let mut session = Session::open(job, args)?;
     // The exit code is that of a run in which nothing succeeds.
     if let Err(refusal) = session.inspect_environment() {

@@ -3,6 +3,9 @@
 use std::io::{BufRead, IsTerminal, stderr, stdin};
 
 use anstream::eprintln;
+use coronet_net::ErrorCode;
+use coronet_net::client::ClientError;
+use coronet_net::text::escape_bytes;
 
 use crate::common::exit::CliError;
 
@@ -18,6 +21,23 @@ pub(super) fn require_consent(loss: &str, question: &str, has_yes: bool) -> Resu
     }
     eprintln!("{question} [y/N]");
     read_consent(stdin().lock())
+}
+
+/// For a command without --yes that has searched for a key whose value it would replace.
+pub(super) fn confirm_replacement(
+    search: Result<Option<Vec<u8>>, ClientError>,
+) -> Result<(), CliError> {
+    let loss = match search {
+        Ok(None) => return Ok(()),
+        Ok(Some(key)) => {
+            format!("this can replace the stored value of \"{}\", and others", escape_bytes(&key))
+        }
+        Err(error) if error.code() == Some(ErrorCode::Denied) => {
+            format!("this can replace stored values, and cannot look for them ({error})")
+        }
+        Err(error) => return Err(error.into()),
+    };
+    require_consent(&loss, "replace them?", false)
 }
 
 fn is_typed() -> bool {

@@ -6,10 +6,10 @@ use std::fmt::Write as _;
 use clap::{Args, Subcommand};
 use coronet_net::client::Client;
 use coronet_net::codec::KeyspaceInfo;
-use coronet_net::text::parse_size;
 use serde::Serialize;
 
 use super::confirm::require_consent;
+use super::keyspace_losses::list_losses;
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
 
@@ -66,39 +66,9 @@ pub struct ListArgs {
 /// The flag takes the next word as its value, even if that was meant as the name.
 fn parse_switch(text: &str) -> Result<String, &'static str> {
     match text.trim().to_ascii_lowercase().as_str() {
-        "yes" | "true" | "on" | "no" | "false" | "off" | "" => Ok(text.to_owned()),
+        "yes" | "true" | "on" | "no" | "false" | "off" => Ok(text.to_owned()),
         _ => Err("use yes or no, and put the name of the keyspace before --linearizable"),
     }
-}
-
-/// What the new settings drop or hide of the data that a keyspace has stored.
-fn list_losses(new: &SettingArgs, old: &KeyspaceInfo) -> Vec<String> {
-    let name = &old.name;
-    let find = |setting| old.settings.iter().find(|it| it.0 == setting).map(|it| it.1.as_str());
-    let mut losses = Vec::new();
-    if let Some(policy) = new.compaction.as_deref().map(str::trim)
-        && policy.to_ascii_lowercase().starts_with("fifo")
-        && find("compaction") != Some(policy)
-    {
-        losses.push(format!(
-            "within seconds, {policy} deletes the stored data of {name} that exceeds its limits, on \
-             all nodes; under max that can be data of any age, because other policies mix old and \
-             new; another policy does not bring it back"
-        ));
-    }
-    if new.lww && find("conflicts") != Some("lww") {
-        losses.push(format!(
-            "--lww hides all but the newest value of each key of {name}, and the key's next write \
-             drops the others"
-        ));
-    }
-    let to_bytes = |size: &str| parse_size(size).unwrap_or(0);
-    if new.feed.as_deref().is_some_and(|size| to_bytes(size) < find("feed").map_or(0, to_bytes)) {
-        losses.push(format!(
-            "this drops changes from the feed of {name}, also if a consumer has not read them"
-        ));
-    }
-    losses
 }
 
 #[derive(Debug, Args)]
@@ -122,26 +92,27 @@ pub struct SettingArgs {
     #[arg(long, value_name = "POLICY")]
     pub compaction: Option<String>,
     /// Flush the memtable of each core at this size, from 64KiB; `memory.memtable` of the node is
-    /// the upper limit. Empty restores the default.
+    /// the upper limit, and what `default` restores.
     #[arg(long, value_name = "SIZE")]
     pub memtable: Option<String>,
-    /// Size the filters of new SSTables, 1 to 32 bits per key. Empty restores the default, 10.
+    /// Size the filters of new SSTables, 1 to 32 bits per key. `default` restores 10.
     #[arg(long, value_name = "BITS")]
     pub filter_bits: Option<String>,
     /// Compress new files with none, lz4 or zstd, or one per level as in `none/lz4/zstd`.
-    /// Empty restores the default, lz4.
+    /// `default` restores lz4.
     #[arg(long, value_name = "CODECS")]
     pub compression: Option<String>,
     /// Store new values of at least this size in blob files, which compactions do not rewrite: a
-    /// size such as 4KiB, or off. Empty restores the default, 16KiB.
+    /// size such as 4KiB, or off. `default` restores 16KiB.
     #[arg(long, value_name = "SIZE")]
     pub blob_threshold: Option<String>,
     /// Set the length of the key prefixes that filters of new SSTables contain, 0 (off) to 256
-    /// bytes. Listings with a prefix of at least this length skip SSTables without it. Empty
-    /// restores the default.
+    /// bytes. Listings with a prefix of at least this length skip SSTables without it. `default`
+    /// removes the setting.
     #[arg(long, value_name = "BYTES")]
     pub filter_prefix: Option<String>,
-    /// Let a key expire this long after its last write, such as 90s, 12h or 30d. Empty disables it.
+    /// Let new values expire this long after their write, such as 90s, 12h or 30d. `default`
+    /// removes the setting.
     #[arg(long, value_name = "TIME")]
     pub ttl: Option<String>,
     /// Store this much of the latest changes on each node, for `coronet watch`: a size from 1MiB,
@@ -158,6 +129,7 @@ pub struct SettingArgs {
 }
 
 impl SettingArgs {
+    /// The protocol restores a default by an empty value.
     fn collect_settings(&self) -> Vec<(&str, &str)> {
         let conflicts = match (self.lww, self.siblings) {
             (true, _) => Some("lww"),
@@ -178,7 +150,12 @@ impl SettingArgs {
             ("feed", self.feed.as_deref()),
             ("linearizable", self.linearizable.as_deref()),
         ];
-        named.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+        let given = named.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        given
+            .map(|(name, value)| {
+                (name, if value.eq_ignore_ascii_case("default") { "" } else { value })
+            })
+            .collect()
     }
 }
 
@@ -200,7 +177,7 @@ pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, Cli
                 ));
             }
             let old = client.keyspaces().await?.into_iter().find(|it| it.name == args.name);
-            let losses = old.map(|old| list_losses(&args.settings, &old)).unwrap_or_default();
+            let losses = old.map(|old| list_losses(&settings, &old)).unwrap_or_default();
             if !losses.is_empty() {
                 require_consent(&losses.join("; "), "change the keyspace?", args.yes)?;
             }

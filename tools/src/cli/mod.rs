@@ -19,6 +19,7 @@ mod confirm;
 mod debug;
 mod dev;
 pub mod doctor;
+mod files;
 mod global_options;
 mod health;
 mod identity;
@@ -26,6 +27,7 @@ mod key;
 mod key_commands;
 mod key_sort;
 mod keyspace;
+mod keyspace_losses;
 mod listing;
 mod manuals;
 mod mutate;
@@ -61,16 +63,12 @@ use rustix::fs::Mode;
 use rustix::process::umask;
 use serde::Serialize;
 
-use crate::common::args::{DurabilityArg, GlobalArgs, parse_words};
+use crate::common::args::{GlobalArgs, parse_words};
 use crate::common::exit::{CliError, Exit, to_exit_code};
-use crate::common::{interrupt, simulator};
-use crate::files::load::{ensure_dir_readable, load_tree};
-use crate::files::summary::Summary;
-use crate::files::verify::verify_tree;
+use crate::common::simulator;
 use crate::lab;
 use crate::offline;
-use client::RemoteStore;
-use confirm::require_consent;
+use confirm::{confirm_replacement, require_consent};
 use options::{CliArgs, Command};
 
 /// Set by a command that has failed before it prints, so that `| head` cannot make it a success.
@@ -164,11 +162,9 @@ fn check_consent(command: &Command) -> Result<(), CliError> {
 async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, CliError> {
     check_consent(&options.command)?;
     let GlobalArgs { addr, keyspace, .. } = &options.global;
-    let in_keyspace = async |request| {
-        Ok::<_, CliError>(client::connect_for(addr, request).await?.keyspace(keyspace))
-    };
     if let Some(request) = key_commands::find_request(&options.command) {
-        return key_commands::run(&in_keyspace(request).await?, &options.command).await;
+        let client = client::connect_for(addr, request).await?.keyspace(keyspace);
+        return key_commands::run(&client, &options.command).await;
     }
     match &options.command {
         Command::Watch(args) => {
@@ -217,7 +213,7 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
         Command::Route(args) => verbs::print_route(&client::connect(addr).await?, args).await,
         Command::Keyspace(command) => keyspace::run(&client::connect(addr).await?, command).await,
         Command::Trace(command) => {
-            print(lab::trace::run(addr, keyspace, command).await?.as_bytes())?;
+            print(lab::trace::run(addr, keyspace, command, confirm_replacement).await?.as_bytes())?;
             Ok(Exit::Ok)
         }
         Command::Import(args) => records::import(&options.global, args).await.map(|()| Exit::Ok),
@@ -231,28 +227,8 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
             .await
             .map(|()| Exit::Ok),
         Command::Ping => verbs::ping_cores(&client::connect(addr).await?).await,
-        Command::Load(args) => {
-            ensure_dir_readable(&args.tree.dir)?;
-            let store = RemoteStore::new(
-                in_keyspace(&args.tree.request).await?,
-                &args.tree.request,
-                args.durability,
-            );
-            interrupt::defer_signals();
-            let summary = load_tree(&store, args, store.max_value(args.tree.max_value)).await?;
-            print_summary(&summary, "stored", args.tree.json)
-        }
-        Command::Verify(args) => {
-            ensure_dir_readable(&args.tree.dir)?;
-            let store = RemoteStore::new(
-                in_keyspace(&args.tree.request).await?,
-                &args.tree.request,
-                DurabilityArg::Durable,
-            );
-            interrupt::defer_signals();
-            let summary = verify_tree(&store, args, store.max_value(args.tree.max_value)).await?;
-            print_summary(&summary, "verified", args.tree.json)
-        }
+        Command::Load(args) => files::load(&options.global, args).await,
+        Command::Verify(args) => files::verify(&options.global, args).await,
         Command::Bench(_)
         | Command::Certs(_)
         | Command::User(_)
@@ -275,18 +251,6 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
         | Command::Mutate(_)
         | Command::Ls(_) => unreachable!("has run above"),
     }
-}
-
-fn print_summary(summary: &Summary, verb: &str, json: bool) -> Result<Exit, CliError> {
-    if json {
-        print_json(summary)?;
-    } else {
-        print(format!("{}\n", summary.format_text(verb)).as_bytes())?;
-    }
-    if interrupt::is_requested() {
-        return Err(CliError::new(Exit::Interrupted, "interrupted: repeat it to cover all files"));
-    }
-    Ok(if summary.is_clean() { Exit::Ok } else { Exit::Data })
 }
 
 fn is_output_terminal() -> bool {

@@ -47,7 +47,7 @@ enum OperationArg {
     AssignFields,
     /// Remove fields from a map.
     RemoveFields,
-    /// Change only the expiry of any value, with --ttl.
+    /// Change only the expiry of any value, with --ttl. Exits with code 3 if there is none.
     Touch,
 }
 
@@ -93,5 +93,8 @@ pub async fn mutate_value(client: &Client, args: &MutateArgs) -> Result<Exit, Cl
         client.mutate_with(&args.key.to_bytes()?, &args.to_mutation()?, &options).await?;
     print_reply_info(&response.info, args.write.verbose);
     print(format!("{}\n", response.result).as_bytes())?;
+    if matches!(args.operation, OperationArg::Touch) && response.result == 0 {
+        return Err(CliError::new(Exit::NotFound, "the key has no value: store one first"));
+    }
     Ok(Exit::Ok)
 }

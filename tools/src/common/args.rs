@@ -13,6 +13,8 @@ use coronet_net::client::RequestOptions;
 use coronet_net::{Quorum, QuorumMode};
 use coronet_server::config::expand_path;
 
+use super::empty_values::refuse_empty_words;
+use super::exit::report_error;
 use super::login::LoginArgs;
 
 #[derive(Debug, Args)]
@@ -85,17 +87,23 @@ impl RequestArgs {
 
 /// Exits if the command line is invalid or asks for help.
 pub fn parse_words<A: Parser>(words: impl IntoIterator<Item = OsString>) -> (A, ArgMatches) {
-    let matches = expand_path_args(A::command()).get_matches_from(words);
+    let words = Vec::from_iter(words);
+    if let Err(error) = refuse_empty_words(A::command(), &words) {
+        std::process::exit(report_error(error) as i32);
+    }
+    let matches = accept_all_spellings(A::command()).get_matches_from(words);
     (A::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()), matches)
 }
 
-/// Lets every path argument of a command and its subcommands pass through [`expand_path`].
-fn expand_path_args(command: Command) -> Command {
-    command.mut_subcommands(expand_path_args).mut_args(|arg| {
-        if arg.get_value_parser().type_id() != TypeId::of::<PathBuf>() {
-            return arg;
+/// Lets every path argument of a command and its subcommands pass through [`expand_path`], and
+/// accepts the words of a fixed list in upper case, too.
+fn accept_all_spellings(command: Command) -> Command {
+    command.mut_subcommands(accept_all_spellings).mut_args(|arg| {
+        if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+            return arg.value_parser(PathBufValueParser::new().try_map(expand_path));
         }
-        arg.value_parser(PathBufValueParser::new().try_map(expand_path))
+        let takes_values = arg.get_action().takes_values();
+        arg.ignore_case(takes_values)
     })
 }
 
@@ -146,7 +154,7 @@ pub(crate) fn parse_latency_micros(text: &str) -> Result<f64, &'static str> {
 }
 
 pub fn parse_quorum(text: &str) -> Result<Quorum, String> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "quorum" | "majority" => Ok(Quorum::MAJORITY),
         "one" => Ok(Quorum(1)),
         "all" => Ok(Quorum::ALL),

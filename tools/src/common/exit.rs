@@ -35,9 +35,9 @@ pub enum Exit {
 /// Shown by `--help`.
 pub const HELP: &str = "\
 Exit codes:
-  0  success
+  0  all is done; a query has its answer, even if that is empty
   1  any other failure
-  2  invalid arguments
+  2  invalid or empty arguments, or a loss without consent
   3  the key has no value
   4  the key has several values; `get --json` prints them
   5  server unreachable, temporarily refusing or without this keyspace; nothing was applied

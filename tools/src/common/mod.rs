@@ -2,11 +2,13 @@
 
 pub mod args;
 pub(crate) mod client_error;
+pub(crate) mod empty_values;
 pub mod exit;
 pub(crate) mod html;
 pub(crate) mod interrupt;
 pub(crate) mod json_bytes;
 pub(crate) mod login;
+pub(crate) mod numbered_keys;
 pub(crate) mod simulator;
 mod wording;
 

@@ -25,6 +25,9 @@ pub struct LoadArgs {
     /// Choose when replicas acknowledge a write.
     #[arg(long, value_enum, default_value_t = DurabilityArg::Durable)]
     pub durability: DurabilityArg,
+    /// Replace the values that keys already have.
+    #[arg(long)]
+    pub yes: bool,
 }
 
 /// Skips files larger than `max_value`. After a write has failed, `load` starts no further writes,

@@ -202,8 +202,8 @@ mod tests {
         acked: Option<PathBuf>,
     ) -> Result<Summary, CliError> {
         let durability = crate::common::args::DurabilityArg::Durable;
-        load_tree(store, &LoadArgs { tree: build_tree_args(root), acked, durability }, 1 << 20)
-            .await
+        let args = LoadArgs { tree: build_tree_args(root), acked, durability, yes: false };
+        load_tree(store, &args, 1 << 20).await
     }
 
     async fn verify(store: &MapStore, root: &Path, acked: Option<PathBuf>) -> Summary {

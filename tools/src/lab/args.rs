@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, value_parser};
 use coronet_net::text::{format_size_setting, parse_size};
 
@@ -121,7 +122,8 @@ pub struct GridArgs {
     #[arg(long, value_name = "SIZE", value_delimiter = ',', value_parser = parse_file_bytes)]
     pub table: Vec<u64>,
     /// Try these codecs. Defaults to none.
-    #[arg(long, value_name = "CODEC", value_delimiter = ',', value_parser = ["none", "lz4", "zstd"])]
+    #[arg(long, value_name = "CODEC", value_delimiter = ',')]
+    #[arg(value_parser = PossibleValuesParser::new(["none", "lz4", "zstd"]).map(|it| it.to_lowercase()))]
     pub compression: Vec<String>,
     /// Try these sizes from which values are stored in blob files, or off. Defaults to off.
     #[arg(long, value_name = "SIZE", value_delimiter = ',', value_parser = parse_blob_threshold)]
@@ -129,7 +131,7 @@ pub struct GridArgs {
 }
 
 fn parse_blob_threshold(text: &str) -> Result<u64, String> {
-    if text == "off" { Ok(0) } else { parse_bytes(text, 128, 64 << 20) }
+    if text.eq_ignore_ascii_case("off") { Ok(0) } else { parse_bytes(text, 128, 64 << 20) }
 }
 
 fn parse_file_bytes(text: &str) -> Result<u64, String> {

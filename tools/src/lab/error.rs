@@ -32,6 +32,10 @@ pub enum LabError {
         "the lab has not finished, or gave no advice: run `coronet lab` with the same --out first"
     )]
     NoRuns,
+    #[error(
+        "no request arrived, so no trace was written: check --addr and --keyspace, or raise --seconds"
+    )]
+    NoRequests,
     #[error("the keyspace has keys that the lab did not write: create one and pass --keyspace")]
     ForeignKeys,
     #[error("the lab predicts one data core: use a standalone node with --cores 1")]
@@ -67,7 +71,10 @@ impl From<LabError> for CliError {
         let exit = match error {
             LabError::Client(error) => return error.into(),
             LabError::Interrupted => Exit::Interrupted,
-            LabError::File { .. } | LabError::Unusable { .. } | LabError::NoServer(_) => Exit::Data,
+            LabError::File { .. }
+            | LabError::Unusable { .. }
+            | LabError::NoServer(_)
+            | LabError::NoRequests => Exit::Data,
             LabError::Workload(_)
             | LabError::Strategy(_)
             | LabError::TooLarge { .. }

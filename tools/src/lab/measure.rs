@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use coronet_lsm::CompactionPolicy;
 use coronet_lsm::stats::LEVELS;
-use coronet_net::client::Client;
+use coronet_net::client::{Client, Sibling};
 use coronet_net::codec::TraceRecord;
 use coronet_ring::KeyspaceId;
 use coronet_server::node::amplification::Usage;
@@ -14,7 +14,7 @@ use super::LabError;
 use super::experiment::Experiment;
 use super::grid::Configuration;
 use super::metric::{Figures, Metric};
-use super::sender::{KEY_PREFIX, Pace, Sender};
+use super::sender::{LAB_KEYS, Pace, Sender, is_synthetic};
 use super::source::Source;
 use crate::common::interrupt;
 use crate::common::login::Login;
@@ -73,9 +73,14 @@ async fn prepare_keyspace(
     }
     let mut listing = client.list(b"");
     while let Some(entry) = listing.next().await? {
-        if !entry.key.starts_with(KEY_PREFIX.as_bytes()) {
+        if LAB_KEYS.parse_number(&entry.key).is_none() {
             return Err(LabError::ForeignKeys);
         }
+    }
+    // An earlier round may have left counters and maps.
+    let is_own = |key_id, stored: &Sibling| stored.typed.is_some() || is_synthetic(key_id, stored);
+    if LAB_KEYS.find_foreign_key(&client, is_own).await?.is_some() {
+        return Err(LabError::ForeignKeys);
     }
     if let Some(settings) = settings {
         let settings: Vec<_> = settings.iter().map(|(name, value)| (*name, &**value)).collect();

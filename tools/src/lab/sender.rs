@@ -1,10 +1,10 @@
 //! Sends requests with synthetic keys and values, at given times or as fast as the node replies.
 
 use std::cell::RefCell;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use coronet_net::client::{Client, ClientError, ListOptions, Position, RequestOptions};
+use coronet_net::client::{Client, ClientError, ListOptions, Position, RequestOptions, Sibling};
 use coronet_net::codec::{Cursor, TraceRecord, TracedOp};
 use coronet_net::{Durability, ErrorCode};
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
@@ -17,9 +17,11 @@ use super::LabError;
 use super::live_data::LiveData;
 use crate::bench::keys::build_pattern;
 use crate::bench::random::Random;
+use crate::common::numbered_keys::NumberedKeys;
 
 /// Separates the lab's keys from the data of applications.
-pub const KEY_PREFIX: &str = "lab:";
+const KEY_PREFIX: &str = "lab:";
+pub(super) const LAB_KEYS: NumberedKeys<'_> = NumberedKeys { prefix: KEY_PREFIX, digits: None };
 /// Limit of requests in flight. A request takes one more permit per [`BYTES_PER_PERMIT`] of value.
 const CLOSED_LOOP_PERMITS: u32 = 64;
 const OPEN_LOOP_PERMITS: u32 = 1024;
@@ -101,6 +103,24 @@ pub fn count_key_bytes(request: &TraceRecord) -> u32 {
 fn make_key(request: &TraceRecord) -> Vec<u8> {
     let width = (request.key_bytes as usize).saturating_sub(KEY_PREFIX.len());
     format!("{KEY_PREFIX}{:0width$}", request.key_id).into_bytes()
+}
+
+fn make_value(pool: &[u8], key_id: u64, size: usize) -> Vec<u8> {
+    let mut random = Random::new(key_id);
+    let mut value = Vec::with_capacity(size);
+    while value.len() < size {
+        let rest = &pool[random.draw_below(VALUE_POOL_BYTES as u64) as usize..];
+        value.extend_from_slice(&rest[..rest.len().min(size - value.len())]);
+    }
+    value
+}
+
+/// Whether a sender has written this plain value, with any share of zeros.
+pub(super) fn is_synthetic(key_id: u64, stored: &Sibling) -> bool {
+    static POOL: LazyLock<Vec<u8>> = LazyLock::new(|| build_pattern(VALUE_POOL_BYTES, 0));
+    let own = make_value(&POOL, key_id, stored.value.len());
+    stored.typed.is_none()
+        && stored.value.iter().zip(own).all(|(byte, own)| [0, own].contains(byte))
 }
 
 pub struct Sender {
@@ -213,7 +233,8 @@ impl Executor {
     }
 
     async fn write_key(&self, key: &[u8], request: &TraceRecord) -> Result<(), ClientError> {
-        let (client, mut value) = (&self.client, self.make_value(request));
+        let (client, mut value) =
+            (&self.client, make_value(&self.values, request.key_id, request.size as usize));
         let options = &match request.lifetime_millis {
             0 if request.op == TracedOp::Extend => self.options.clone().ttl(LASTING),
             0 => self.options.clone(),
@@ -241,17 +262,6 @@ impl Executor {
             .send_conditional(key, ConditionalWrite::new(condition, action), &[], options)
             .await
             .map(drop)
-    }
-
-    fn make_value(&self, request: &TraceRecord) -> Vec<u8> {
-        let size = request.size as usize;
-        let mut random = Random::new(request.key_id);
-        let mut value = Vec::with_capacity(size);
-        while value.len() < size {
-            let rest = &self.values[random.draw_below(VALUE_POOL_BYTES as u64) as usize..];
-            value.extend_from_slice(&rest[..rest.len().min(size - value.len())]);
-        }
-        value
     }
 
     /// Fetches one page.

@@ -149,7 +149,7 @@ fn keyspace_without_a_setting_shows_the_policy_of_its_tree() {
     let (_scratch, server) = start_node();
     assert!(run_line(&server.addr, "keyspace ls").contains("compaction=bounded(fanout=4"));
     run_line(&server.addr, "keyspace set default --compaction tiered");
-    run_line(&server.addr, "keyspace set default --compaction=");
+    run_line(&server.addr, "keyspace set default --compaction default");
     assert!(run_line(&server.addr, "keyspace ls").contains("compaction=tiered("));
 }
 

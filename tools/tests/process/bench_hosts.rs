@@ -171,7 +171,8 @@ fn mistakes_with_hosts_are_explained() {
     let [addr] = support::find_free_addresses();
     let hosts = Hosts::create();
     for (options, code, message) in [
-        ("--ssh false --hosts a,,b", 2, "separated by commas"),
+        ("--ssh false --hosts a,,b", 2, "has an item that is empty"),
+        ("--ssh false --hosts a,-b", 2, "separated by commas"),
         ("--ssh false --hosts=-v", 2, "use names as for ssh"),
         ("--ssh false", 2, "--hosts"),
         ("--ssh false --hosts a", 2, "a cannot reach the loopback address"),

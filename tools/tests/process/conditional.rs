@@ -147,7 +147,7 @@ fn check_command_line(addr: &str) {
     run_line(addr, &format!("put seat bob --if-unchanged {first}"));
     assert_eq!(run_line(addr, "get seat --linearizable"), "bob");
     let second = parse_context(fail(&format!("delete seat --if-unchanged {first} --json")));
-    expect_failure(addr, "put seat eve --if-unchanged=", 2, "context has 0 bytes");
+    expect_failure(addr, "put seat eve --if-unchanged=", 2, "--if-unchanged is empty");
     expect_failure(addr, "put seat eve --if-absent --w 1", 2, "cannot be used with");
     run_line(addr, &format!("delete seat --if-unchanged {second}"));
     expect_failure(addr, "get seat --linearizable", 3, "");

@@ -63,7 +63,7 @@ fn full_disk_refuses_writes_and_recovers() {
     assert!(server.is_running(), "the server ended:\n{}", server.read_log());
 
     // Reads continue and return all acknowledged writes.
-    for (prefix, journal) in &journals {
+    for (prefix, journal) in journals.iter().filter(|it| fs::metadata(&it.1).unwrap().len() > 0) {
         verify_journal(&server, &tree, prefix, journal);
     }
 

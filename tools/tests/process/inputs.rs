@@ -169,6 +169,27 @@ fn ycsb_properties_become_a_workload() {
 }
 
 #[test]
+fn workloads_and_grids_accept_upper_case() {
+    let load = |text: &str| with_file(text, |path| Workload::load(path.to_str().unwrap()));
+    for text in [
+        "KEYS = 7\nDistribution = 'Latest'\n[MIX]\nREAD = 100",
+        "WORKLOAD=SITE.YCSB.WORKLOADS.COREWORKLOAD\nREQUESTDISTRIBUTION=LATEST",
+    ] {
+        assert_eq!(load(text).unwrap(), load(&text.to_lowercase()).unwrap());
+    }
+    assert_eq!(load("Name = 'Shop'").unwrap().name, "Shop");
+    for (text, cause) in [("keys = 1\nKEYS = 2", "twice"), ("\nKees = 1", "line 2")] {
+        assert!(load(text).unwrap_err().to_string().contains(cause), "{text}");
+    }
+    // The workload is read after the options.
+    for options in
+        ["lab --compression LZ4 --blob-threshold OFF", "bench --distribution Zipfian --r ALL"]
+    {
+        expect_failure("", &format!("{options} --workload absent"), 2, "cannot read the workload");
+    }
+}
+
+#[test]
 fn keys_and_keyspaces_are_shown_by_name() {
     let scratch = tempfile::tempdir().unwrap();
     let server = Server::start_with(scratch.path(), &[("CORONET_MONITOR_SLOW_REQUEST", "1us")]);

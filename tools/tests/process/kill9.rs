@@ -36,9 +36,10 @@ fn count_lines(journal: &Path) -> u64 {
 }
 
 fn start_load(server: &Server, tree: &Path, prefix: &str, journal: &Path) -> Child {
-    let arguments = ["load", "--quiet", "--in-flight", "16", "--prefix", prefix, "--acked"];
+    let arguments = ["load", "--quiet", "--in-flight", "16", "--acked"];
     build_command(&server.addr, &arguments)
         .arg(journal)
+        .args((!prefix.is_empty()).then(|| format!("--prefix={prefix}")))
         .arg(tree)
         .stdout(Stdio::null())
         .stderr(Stdio::null())

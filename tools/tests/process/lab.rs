@@ -76,7 +76,9 @@ fn replay_has_the_recorded_distributions_and_the_lab_runs_it() {
     assert!(!decode_text(&std::fs::read(dir.join("first")).unwrap()).contains("secret"));
 
     let replayed = record_trace(&server.addr, &dir.join("second"), "303", || {
-        assert!(run_line(&server.addr, dir, "trace replay first --speed 10").status.success());
+        assert!(
+            run_line(&server.addr, dir, "trace replay first --speed 10 --yes").status.success()
+        );
     });
     assert_eq!(replayed, recorded);
 

@@ -125,7 +125,8 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
     let expected = || format!("{text:?} is not a range such as 10..20");
     let (from, to) = text.split_once("..").ok_or_else(expected)?;
     let number = |text: &str| text.parse::<u64>().map_err(|_| expected());
-    Ok(number(from)?..number(to)?)
+    let range = Some(number(from)?..number(to)?).filter(|range| !range.is_empty());
+    range.ok_or_else(|| format!("{text} has no seed: use an end above the start"))
 }
 
 /// Parses seconds, returns milliseconds.

@@ -100,6 +100,14 @@ pub struct ChangeArgs {
     pub json: bool,
 }
 
+impl ChangeArgs {
+    /// Otherwise the change consists of the nodes that wait for data.
+    fn names_a_result(&self) -> bool {
+        let lists = [&self.leave, &self.remove, &self.weight, &self.rack, &self.replicas];
+        lists.iter().any(|list| !list.is_empty()) || self.partitions.is_some() || self.rebalance
+    }
+}
+
 #[derive(Debug, Args)]
 pub struct CommitArgs {
     #[command(flatten)]
@@ -139,6 +147,10 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
                 if args.wait {
                     wait_for_change(client, &plan.target).await?;
                 }
+            } else if !args.change.names_a_result() {
+                return Err(CliError::usage(
+                    "no node was added: wait until `coronet cluster plan` shows the new one",
+                ));
             }
         }
         ClusterCommand::Status(args) => {

@@ -100,7 +100,7 @@ fn parse_assignment<'a>(
     text: &'a str,
 ) -> Result<(&'a mut PlacedNode, &'a str), CliError> {
     let malformed = || CliError::usage(format!("{text:?} must have the form ADDRESS=VALUE"));
-    let (name, value) = text.split_once('=').ok_or_else(malformed)?;
+    let (name, value) = text.split_once('=').filter(|it| !it.1.is_empty()).ok_or_else(malformed)?;
     let absent = || CliError::usage(format!("{name} is down and has no data: start it first"));
     Ok((nodes.get_mut(&view.find_node(name)?).ok_or_else(absent)?, value))
 }

@@ -50,6 +50,9 @@ pub struct WhatIfArgs {
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
+    /// Replace the values that these keys already have.
+    #[arg(long)]
+    yes: bool,
 }
 
 pub async fn run(client: &Client, command: &QuorumCommand) -> Result<Exit, CliError> {

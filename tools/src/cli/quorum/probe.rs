@@ -4,16 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use coronet_net::client::{Client, ClientError, RequestOptions};
+use coronet_net::client::{Client, ClientError, RequestOptions, Sibling};
 use coronet_net::report::Explanation;
 use coronet_net::{Quorum, QuorumMode};
 
 use super::WhatIfArgs;
 use super::staleness::WriteTimeline;
+use crate::cli::confirm::confirm_replacement;
 use crate::common::exit::CliError;
+use crate::common::numbered_keys::NumberedKeys;
 
 /// Spreads the probes over nodes and cores.
 const PROBE_KEYS: u32 = 64;
+const PROBE_BYTE: u8 = b'?';
 const PROBE_TTL: Duration = Duration::from_secs(60);
 
 /// Has at least one sample per quorum.
@@ -43,8 +46,14 @@ pub(super) async fn collect_samples(
         .last_write_wins(true)
         .durability(args.durability.into())
         .ttl(PROBE_TTL);
-    let prober = Prober { client, options, value: vec![b'?'; args.value_size as usize] };
-    let build_key = |number| format!("{}coronet-what-if/{number}", args.prefix).into_bytes();
+    let prober = Prober { client, options, value: vec![PROBE_BYTE; args.value_size as usize] };
+    let prefix = &format!("{}coronet-what-if/", args.prefix);
+    if !args.yes {
+        let is_probe = |_, stored: &Sibling| stored.value.iter().all(|byte| *byte == PROBE_BYTE);
+        let keys = NumberedKeys { prefix, digits: None };
+        confirm_replacement(keys.find_foreign_key(client, is_probe).await)?;
+    }
+    let build_key = |number| format!("{prefix}{number}").into_bytes();
     let mut samples = prober.find_defaults(&build_key(0)).await?;
     // The first request to a core opens a connection, which must not count as latency.
     for number in 0..PROBE_KEYS {

@@ -10,6 +10,7 @@ use tokio::runtime::Runtime;
 
 use crate::cli::options::{CliArgs, Command};
 use crate::cli::{client, global_options, key_commands, start_runtime};
+use crate::common::empty_values::refuse_empty_values;
 use crate::common::exit::{CliError, Exit, report_error};
 
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(50);
@@ -52,7 +53,9 @@ impl Session {
     pub fn try_execute(&mut self, words: &[String], addr: &str, keyspace: &str) -> Option<Exit> {
         let parsed;
         let (command, given) = match (words, &mut self.plain_get) {
-            ([verb, key], Command::Get(args)) if verb == "get" && !key.starts_with('-') => {
+            ([verb, key], Command::Get(args))
+                if verb == "get" && !key.is_empty() && !key.starts_with('-') =>
+            {
                 args.key.key = key.into();
                 (&self.plain_get, None)
             }
@@ -89,6 +92,7 @@ impl Session {
 /// Returns the command, and the keyspace if the line names one.
 fn parse_line(parser: &mut clap::Command, words: &[String]) -> Option<(Command, Option<String>)> {
     let mut matches = parser.try_get_matches_from_mut(words).ok()?;
+    refuse_empty_values(parser, &matches).ok()?;
     let is_given = global_options::is_given(&matches, "in_keyspace");
     let keyspace = matches.remove_one::<String>("in_keyspace").filter(|_| is_given);
     let command = Command::from_arg_matches_mut(&mut matches).ok()?;

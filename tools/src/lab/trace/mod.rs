@@ -16,12 +16,14 @@ pub(super) use file::Trace;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, value_parser};
-use coronet_net::client::Client;
+use coronet_net::client::{Client, ClientError};
+use coronet_net::codec::TracedOp;
 
 use super::LabError;
 use super::objective::parse_positive;
-use super::sender::{Pace, Sender};
+use super::sender::{LAB_KEYS, Pace, Sender, is_synthetic};
 use crate::common::args::parse_period;
+use crate::common::exit::CliError;
 use crate::common::login::Login;
 
 #[derive(Debug, Subcommand)]
@@ -58,30 +60,44 @@ pub struct ReplayArgs {
     /// Acknowledge writes after their sync, not from memory.
     #[arg(long)]
     durable: bool,
+    /// Replace the values that such keys already have.
+    #[arg(long)]
+    yes: bool,
 }
 
-/// Returns the text to print.
-pub async fn run(addr: &str, keyspace: &str, command: &TraceCommand) -> Result<String, LabError> {
+/// Returns the text to print. `confirm` gets the search for a value that a replay would replace.
+pub async fn run(
+    addr: &str,
+    keyspace: &str,
+    command: &TraceCommand,
+    confirm: impl FnOnce(Result<Option<Vec<u8>>, ClientError>) -> Result<(), CliError>,
+) -> Result<String, CliError> {
+    let builder = Login::current().client_builder();
     match command {
         TraceCommand::Record(args) => {
-            let client =
-                Login::current().client_builder().pinned().connect(addr).await?.keyspace(keyspace);
+            let client = builder.pinned().connect(addr).await?.keyspace(keyspace);
             record::record_trace(&client, args).await?;
             Ok(summary::describe_trace(&Trace::read(&args.file)?))
         }
         TraceCommand::Show { file } => Ok(summary::describe_trace(&Trace::read(file)?)),
         TraceCommand::Replay(args) => {
-            replay_trace(
-                Login::current().client_builder().connect(addr).await?.keyspace(keyspace),
-                args,
-            )
-            .await
+            let client = builder.connect(addr).await?.keyspace(keyspace);
+            let trace = Trace::read(&args.file)?;
+            let only_reads =
+                trace.records.iter().all(|it| matches!(it.op, TracedOp::Get | TracedOp::List));
+            if !args.yes && (args.load || !only_reads) {
+                confirm(LAB_KEYS.find_foreign_key(&client, is_synthetic).await)?;
+            }
+            Ok(replay_trace(client, &trace, args).await?)
         }
     }
 }
 
-async fn replay_trace(client: Client, args: &ReplayArgs) -> Result<String, LabError> {
-    let trace = Trace::read(&args.file)?;
+async fn replay_trace(
+    client: Client,
+    trace: &Trace,
+    args: &ReplayArgs,
+) -> Result<String, LabError> {
     let sender = Sender::new(client, args.durable, 0);
     if args.load {
         sender.send_requests(trace.generate_initial_data().into_iter(), Pace::Unlimited).await?;

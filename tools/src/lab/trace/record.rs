@@ -48,6 +48,9 @@ pub async fn record_trace(client: &Client, args: &RecordArgs) -> Result<(), LabE
         counted = all.records.len();
     }
     send_to_cores(client, request(TraceAction::Stop), &mut all).await?;
+    if all.records.iter().all(|record| record.is_stored) {
+        return Err(LabError::NoRequests);
+    }
 
     temporary.write_all(&file::encode(all, max_records)).map_err(&file_error)?;
     temporary.persist(&args.file).map_err(|failure| file_error(failure.error))?;

@@ -112,6 +112,33 @@ fn filter_prefix_setting_applies_to_new_sstables() {
     let other = read_prefix_lengths(&dir.path().join("checkpoints/other"));
     assert!(other.contains(&(PARTITION_BYTES + 5)), "no SSTable has the new length: {other:?}");
     assert_eq!(list_keys("key/0000"), all[..10]);
-    assert!(!run("keyspace set docs --filter-prefix=").contains("filter_prefix"));
+    assert!(!run("keyspace set docs --filter-prefix=default").contains("filter_prefix"));
     assert_eq!(list_keys("key/0000"), all[..10]);
+}
+
+#[test]
+fn change_of_fifo_needs_consent_only_if_stored_values_end_sooner() {
+    let (_scratch, server) = crate::start_node();
+    let run = |line: &str| crate::run_line(&server.addr, &format!("keyspace {line}"));
+    run("create born --compaction fifo(ttl=1h)");
+    run("create switched");
+    for (name, policy, loss) in [
+        ("born", "fifo(ttl=2h)", None),
+        ("born", "fifo(ttl=2s)", None),
+        ("born", "fifo(ttl=2s,max=1GiB)", Some("exceeds its max")),
+        ("born", "fifo(ttl=2s,max=2gib)", None),
+        ("born", "fifo(max=1GiB)", Some("exceeds its max")),
+        ("born", "fifo(ttl=1h,max=1GiB)", Some("has no expiry")),
+        ("switched", "fifo(ttl=1h)", Some("has no expiry")),
+        ("switched", "fifo(ttl=2h)", None),
+        ("switched", "fifo(ttl=1h)", Some("has no expiry")),
+    ] {
+        let line = format!("set {name} --compaction {policy}");
+        if let Some(loss) = loss {
+            crate::expect_failure(&server.addr, &format!("keyspace {line}"), 2, loss);
+        }
+        run(&(line + loss.map_or("", |_| " --yes")));
+    }
+    assert!(run("set switched --ttl 1h").contains("  ttl=1h"));
+    assert!(!run("set switched --ttl default --compaction default").contains("ttl"));
 }
