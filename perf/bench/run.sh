@@ -55,7 +55,7 @@ start_one() { start taskset -c 0 "$target/coronetd" dev --resp "$RESP_PORT"; }
 # bench NAME ARGS...: appends a run to NAME.json. The keys are those of redis-benchmark.
 bench() {
   local name=$1; shift
-  "$target/coronet" bench --json --quiet --prefix key: --key-size 16 --keys 10000 \
+  "$target/coronet" bench --json --quiet --prefix key: --yes --key-size 16 --keys 10000 \
     --value-size 1000 "$@" >>"$scratch/$name.json"
 }
 peer() { taskset -c 1 redis-benchmark -h 127.0.0.1 -p "$RESP_PORT" -r 10000 -d 1000 --csv "$@" 2>/dev/null; }

@@ -12,12 +12,23 @@ use crate::common::numbered_keys::NumberedKeys;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Whether the run writes keys that it cannot look at first, outside the prefix that is its own.
+pub fn writes_unseen_keys(job: &Job, args: &RunArgs) -> bool {
+    !matches!(job.protocol, Protocol::Coronet(_) | Protocol::Raw { .. })
+        && job.setup.prefix != DEFAULT_PREFIX
+        && has_writes(job, args)
+}
+
+fn has_writes(job: &Job, args: &RunArgs) -> bool {
+    let mix = &job.setup.workload.mix;
+    mix.read + mix.scan < 100 || args.load || args.load_only || args.steady
+}
+
 /// Asks only servers of the binary protocol.
 pub async fn find_foreign_key(job: &Job, args: &RunArgs) -> Result<Option<Vec<u8>>, ClientError> {
     let (prefix, workload) = (&job.setup.prefix, &job.setup.workload);
-    let only_reads = workload.mix.read + workload.mix.scan == 100;
     let Protocol::Coronet(settings) = &job.protocol else { return Ok(None) };
-    if only_reads && !args.load && !args.load_only && !args.steady {
+    if !has_writes(job, args) {
         return Ok(None);
     }
     let builder = Login::current().client_builder().connect_timeout(CONNECT_TIMEOUT);

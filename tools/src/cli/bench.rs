@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use coronet_net::text::read_text;
 
-use super::confirm::confirm_replacement;
+use super::confirm::{confirm_replacement, require_consent};
 use super::{print, print_json, start_runtime};
 use crate::bench::args::{BenchArgs, BenchCommand, CompareArgs, RunArgs};
 use crate::bench::compare::{Verdict, compare_runs};
 use crate::bench::driver::BenchError;
-use crate::bench::foreign::find_foreign_key;
+use crate::bench::foreign::{find_foreign_key, writes_unseen_keys};
 use crate::bench::report::Report;
 use crate::bench::session::Session;
 use crate::bench::{page, worker};
@@ -31,7 +31,11 @@ pub fn run(addr: &str, keyspace: &str, args: &BenchArgs) -> Result<Exit, CliErro
 }
 
 fn run_measurements(job: worker::Job, args: &RunArgs) -> Result<Exit, CliError> {
-    if !args.yes {
+    if writes_unseen_keys(&job, args) {
+        let loss =
+            format!("this can replace stored values of keys that begin with {}", args.prefix);
+        require_consent(&loss, "replace them?", args.yes)?;
+    } else if !args.yes {
         confirm_replacement(start_runtime()?.block_on(find_foreign_key(&job, args)))?;
     }
     let mut session = Session::open(job, args)?;

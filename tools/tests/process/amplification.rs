@@ -160,7 +160,11 @@ fn count_cold_lookups(addr: &str, options: &str) -> (u64, u64, f64) {
             .map(|name| read_counter(addr, &format!("engine.{name}")))
     };
     let before = read();
-    run_line(addr, &format!("bench --quiet --connections 1 --depth 1 --requests 200 {options}"));
+    // With --yes the command does not read stored values first.
+    run_line(
+        addr,
+        &format!("bench --yes --quiet --connections 1 --depth 1 --requests 200 {options}"),
+    );
     let after = read();
     let [gets, hits, misses, bytes] = std::array::from_fn(|n| after[n] - before[n]);
     assert!(misses > 40, "the reads are not cold: {misses}");

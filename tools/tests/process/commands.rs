@@ -277,6 +277,9 @@ fn repeating_a_load_needs_no_consent_and_yes_replaces() {
         load changed --yes; verify changed";
     site.expect_success("config set write.blind replace");
     lines.split("; ").for_each(|line| site.expect_success(line));
+    let [nobody] = find_free_addresses();
+    let mut bench = build_command(&nobody, &["bench", "--resp", &nobody, "--prefix", "own/"]);
+    expect_exit(&mut bench, 2, "add --yes");
     assert_eq!(site.run("load tree").status.code(), Some(2), "it would remove the expiry");
 }
 

@@ -227,7 +227,9 @@ fn bench_sends_each_preset_over_both_protocols() {
         ("events", "put"),
         ("cas", "conditional"),
     ] {
-        for (name, target) in [("own", "--strict".to_owned()), ("resp", format!("--resp {resp}"))] {
+        for (name, target) in
+            [("own", "--strict".to_owned()), ("resp", format!("--resp {resp} --yes"))]
+        {
             let prefix = format!("{workload}-{name}:");
             let line = format!(
                 "bench --json --load --check --keys 50 --requests 300 --connections 2 --depth 1 --workload {workload} --prefix {prefix} {target}"

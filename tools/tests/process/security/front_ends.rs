@@ -171,7 +171,7 @@ fn benchmark_logs_in_over_resp() {
     let (_node, resp) = site.start_listening("CORONET_LISTEN_RESP");
     let bench =
         format!("bench --resp {resp} --keys 8 --connections 2 --requests 50 --load --check");
-    site.expect_success(&format!("{bench} --prefix shop/ {SHOP}"));
+    site.expect_success(&format!("{bench} --prefix shop/ --yes {SHOP}"));
     std::fs::write(site.path("password"), "wrong").unwrap();
     let output = site.run_command(&format!("{bench} {SHOP}"));
     assert!(String::from_utf8_lossy(&output.stderr).contains("WRONGPASS"), "{output:?}");
