@@ -21,7 +21,7 @@ pub(crate) fn start_disk_probe(dir: &Path, core_cpus: &[usize]) -> io::Result<()
     let dir = dir.to_owned();
     spawn_helper("disk-probe", core_cpus, move || {
         let mut file = None;
-        for number in 1.. {
+        for number in 1..u64::MAX {
             RUNNING.store(number, Ordering::Relaxed);
             if let Err(error) = write_page(&mut file, &dir) {
                 log_line(format!("coronetd: cannot write to {}: {error}; retrying", dir.display()));
