@@ -45,7 +45,8 @@ fn last_node_refuses_changes_until_it_founds_a_new_log() {
 fn change_that_the_voters_cannot_store_is_reported_as_pending() {
     let cluster = Cluster::start_with::<1>(1, &[("CORONET_PARTITIONS", "16")]);
     let addr = &cluster.addresses()[0];
-    wait_for_stdout("the log is idle", addr, "status", "version: 3");
+    let newest = format!("version: {}\n", coronet_ring::topology::ClusterVersion::NEWEST);
+    wait_for_stdout("the log is idle", addr, "status", &newest);
     let obstacle = cluster.data_dir(0).join("topology.new");
     wait_until("the log cannot be stored", || std::fs::create_dir(&obstacle).is_ok());
     expect_failure(addr, "cluster commit --partitions 32", 6, "coronet: the change is pending");
