@@ -10,6 +10,8 @@ use coronet_net::report::{Concern, HEALTHY, UsersStatus};
 use coronet_ring::PartitionId;
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 
 use super::client::connect_pinned;
 use crate::common::exit::{CliError, Exit};
@@ -70,13 +72,9 @@ async fn assess_node(contact: &Client, node: &TopologyNode, topology: &Topology)
         return NodeReport::from_concern("down", &text);
     }
     if !node.alive {
-        let text = match tokio::time::timeout(CAUSE_TIMEOUT, fetch_cause(node)).await {
-            Ok(Some(cause)) => format!("the node is down for the others, and says: {cause}"),
-            _ => "the node is down; start, replace or remove it".to_owned(),
-        };
-        return NodeReport::from_concern("down", &text);
+        return NodeReport::from_concern("down", &explain_absence(node).await);
     }
-    let cause = match tokio::time::timeout(REPORT_TIMEOUT, fetch_report(contact, node)).await {
+    let cause = match timeout(REPORT_TIMEOUT, fetch_report(contact, node)).await {
         Ok(Ok(report)) => return report,
         Ok(Err(error)) if error.exit == Exit::Denied => {
             format!("{error}; another node accepts this login, so compare their users and tls.ca")
@@ -85,6 +83,17 @@ async fn assess_node(contact: &Client, node: &TopologyNode, topology: &Topology)
         Err(_) => format!("no reply in {REPORT_TIMEOUT:?}; check its load and the network"),
     };
     NodeReport::from_concern("unknown", &format!("cannot read the status of the node: {cause}"))
+}
+
+async fn explain_absence(node: &TopologyNode) -> String {
+    if !matches!(timeout(CAUSE_TIMEOUT, lookup_host(&node.address)).await, Ok(Ok(_))) {
+        return "the node is down, and its name does not resolve here; check the name server first"
+            .to_owned();
+    }
+    match timeout(CAUSE_TIMEOUT, fetch_cause(node)).await {
+        Ok(Some(cause)) => format!("the node is down for the others, and says: {cause}"),
+        _ => "the node is down; start, replace or remove it".to_owned(),
+    }
 }
 
 /// Why a node that is down is not ready, if its process still runs.
@@ -111,5 +120,18 @@ async fn fetch_report(contact: &Client, node: &TopologyNode) -> Result<NodeRepor
             Ok(NodeReport { is_denied: true, ..report })
         }
         Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::cluster::tests::build_topology;
+
+    #[tokio::test]
+    async fn node_without_a_resolvable_name_is_not_given_up() {
+        // Without a port, the lookup fails before it asks a name server.
+        let node = TopologyNode { address: "db2".to_owned(), ..build_topology().nodes.remove(0) };
+        assert!(explain_absence(&node).await.contains("check the name server"));
     }
 }

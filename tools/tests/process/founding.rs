@@ -57,7 +57,10 @@ fn empty_nodes_wait_until_the_command_founds_their_cluster() {
     assert!(!status.contains("add nodes") && !status.contains("upgrade"), "{status}");
     let readiness = exchange_text(&hosts.http[1], "GET /readyz HTTP/1.0\r\n\r\n");
     assert_contains_all(&readiness, &[" 503 ", ADVICE]);
-    expect_failure(&second.addr, "get seat --deadline-ms 300", 5, "not bootstrapped");
+    for line in ["get seat", "--keyspace seats get 1"] {
+        expect_failure(&second.addr, &format!("{line} --deadline-ms 300"), 5, "not bootstrapped");
+    }
+    expect_failure(&second.addr, "keyspace ls", 5, ADVICE);
 
     assert_eq!(run_line(&second.addr, "cluster create"), "founded a cluster of 2 nodes\n");
     wait_for_success("the cluster serves", &first.addr, "put seat ann --w all");

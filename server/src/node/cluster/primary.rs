@@ -180,7 +180,12 @@ impl<E: NodeEnv> ClusterState<E> {
         reply_to: ReplyAddress,
         command: &KeyspaceCommand,
     ) {
-        if let Some(reason) = self.coordination.links().find_bar() {
+        let links = self.coordination.links();
+        let refusal = match self.membership.members().topology() {
+            Some(_) => links.find_bar(),
+            None => self.membership.founding().find_wait(links),
+        };
+        if let Some(reason) = refusal {
             return reply_to.send_error(&self.env, ErrorCode::NotEnoughReplicas, reason);
         }
         let links = self.coordination.links_mut();

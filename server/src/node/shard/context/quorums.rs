@@ -175,7 +175,7 @@ impl<E: NodeEnv> Context<E> {
     }
 
     #[cold]
-    fn refuse_without_placement(&self) -> RequestError {
+    pub fn refuse_without_placement(&self) -> RequestError {
         let text = describe_missing_nodes(self.replica_sets.borrow().missing_nodes());
         RequestError::new(ErrorCode::NotEnoughReplicas, text)
     }

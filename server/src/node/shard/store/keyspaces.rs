@@ -315,6 +315,10 @@ impl<E: NodeEnv> Keyspaces<E> {
     #[inline]
     pub fn require_keyspace(&self, id: KeyspaceId) -> Result<Rc<OpenKeyspace<E>>, RequestError> {
         self.get(id).ok_or_else(|| {
+            // Without its cluster a node cannot know which keyspaces exist.
+            if self.context.topology().is_none() {
+                return self.context.refuse_without_placement();
+            }
             let text = match self.is_dropped(id) {
                 true => format!("the keyspace was dropped (id {id}): use another keyspace"),
                 false => format!(
