@@ -28,6 +28,7 @@ from local_nodes import PORT, start_empty_nodes
 BUILD = ROOT / "target/debug"
 RESP_PORT = int(PORT) + 3
 LONG = 400 * 86_400
+NOT_FOUND = 3
 RUST = """\
 use coronet_net::{Mutation, client::*};
 use std::time::Duration;
@@ -135,8 +136,9 @@ def walk_table(node, client, scratch):
         return response.read().decode()
 
     def run_command(parts, context):
+        touches_nothing = "touch" in parts[0].split() and not client.get("k").siblings
         done = node.run_command(fill(parts, context)[0], check=False)
-        assert done.returncode == 0 or b"condition is false" in done.stderr, done
+        assert done.returncode == (NOT_FOUND if touches_nothing else 0) or b"condition is false" in done.stderr, done
         return done.stdout.decode()
 
     def run_redis(parts, _):
