@@ -133,11 +133,11 @@ impl Bucket {
     pub fn build_command(&self, addr: &str, line: &str) -> Command {
         let mut command = build_command(addr, &split_words(line));
         command.env_clear().envs(KEYS).envs([
-            ("CORONET_ADDR", addr),
-            ("AWS_ENDPOINT_URL", &self.proxy.url),
+            ("AWS_ENDPOINT_URL", self.proxy.url.as_str()),
             ("AWS_METADATA_ENDPOINT", &self.proxy.url),
             ("AWS_ALLOW_HTTP", "true"),
         ]);
+        command.envs((!addr.is_empty()).then_some(("CORONET_ADDR", addr)));
         command
     }
 
