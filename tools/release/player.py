@@ -7,10 +7,12 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 from io import BufferedRWPair
 from pathlib import Path
 
 import protocols
+import rounds
 from sandbox import NODES, Sandbox, StepError, wait_until
 from transcript import Step, list_members, list_values, parse_documents
 
@@ -22,6 +24,10 @@ class Player:
         self._connection: BufferedRWPair | None = None
         self.stderr = ""
         """Of the program that the last step has run."""
+
+    @cached_property
+    def _key_checker(self) -> rounds.KeyChecker:
+        return rounds.KeyChecker(self._sandbox)
 
     def play(self, step: Step) -> list[str]:
         self.stderr = ""
@@ -46,6 +52,14 @@ class Player:
                 return protocols.exchange_resp_session(sandbox.addresses["resp1"], commands)
             case ["resp-members", *command]:
                 return list_members(protocols.exchange_resp(sandbox.addresses["resp1"], command), "reply")
+            case ["rounds-count", directory]:
+                return rounds.count_open_rounds(sandbox, sandbox.directory / directory)
+            case ["rounds-read", node]:
+                return self._key_checker.read_keys(node)
+            case ["rounds-write", node]:
+                return self._key_checker.write_keys(node)
+            case ["rounds-compare"]:
+                return self._key_checker.compare_copies()
         self._act(words)
         return []
 
@@ -78,6 +92,8 @@ class Player:
                 sandbox.end(name, signal.SIGINT if name in NODES else signal.SIGTERM)
             case ["kill", name]:
                 sandbox.end(name, signal.SIGKILL)
+            case ["rounds-kill", directory]:
+                rounds.kill_in_rounds(sandbox, sandbox.directory / directory)
             case ["run", *command]:
                 if code := self._run(command).returncode:
                     raise StepError(f"exit code {code}")

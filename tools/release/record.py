@@ -45,12 +45,12 @@ def encode_step(line: str) -> str:
     return line
 
 
-def record_stored_files(programs: Programs, release: Path) -> None:
+def record_stored_files(programs: Programs, script: Path, target: Path) -> None:
     with open_sandbox(programs, RECORDING_OCTETS) as sandbox:
-        player = Player(sandbox, release)
-        stored = sandbox.directory / "stored"
+        player = Player(sandbox, target.parent)
+        stored = sandbox.directory / target.name
         (stored / "tokens").mkdir(parents=True)
-        for step in read_script(HERE / "store.txt"):
+        for step in read_script(script):
             line = insert_tokens(step, stored)
             match shlex.split(line):
                 case ["save", name, member, *command]:
@@ -64,7 +64,7 @@ def record_stored_files(programs: Programs, release: Path) -> None:
                 case _:
                     player.play(Step(line))
         trim_stored_files(stored)
-        shutil.copytree(stored, release / "stored")
+        shutil.copytree(stored, target)
 
 
 def play_lines(programs: Programs, release: Path, lines: list[str]) -> list[Step]:
@@ -95,8 +95,9 @@ def insert_tokens(line: str, stored: Path) -> str:
 
 def record_release(programs: Programs, source: Path, release: Path) -> None:
     (release / "transcripts").mkdir(parents=True, exist_ok=True)
-    if not (release / "stored").exists():
-        record_stored_files(programs, release)
+    for name, directory in (("store.txt", "stored"), ("store_rounds.txt", "rounds")):
+        if not (release / directory).exists():
+            record_stored_files(programs, HERE / name, release / directory)
     if not (release / FIXED_BYTES.name).exists():
         shutil.copy(source / FIXED_BYTES, release)
     for script in sorted(HERE.glob("scripts/*.txt")):
