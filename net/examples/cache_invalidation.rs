@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 
 use coronet_net::ErrorCode;
+use coronet_net::Hlc;
 use coronet_net::client::{Client, ClientError, FeedStart, Watch};
-use coronet_ring::Hlc;
 
 const PREFIX: &[u8] = b"price/";
 const KEY: &[u8] = b"price/tea";

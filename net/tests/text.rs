@@ -1,11 +1,10 @@
 //! Text that people write and read.
 
-use coronet_net::text::*;
-use coronet_ring::gossip::mask_secret::MaskSecret;
+use coronet_net::text_file::*;
 use coronet_ring::key_hash;
+use coronet_text::*;
 
-const MASK: KeyMask<'_> =
-    KeyMask { secret: MaskSecret { drawn_at: 1, bytes: [2; 16] }, keyspace: "default" };
+const MASK: KeyMask<'_> = KeyMask { secret: [2; 16], keyspace: "default" };
 
 #[test]
 fn marks_utf16_and_line_ends_yield_the_same_lines() {
@@ -125,7 +124,7 @@ fn masked_key_keeps_a_quarter_of_its_bytes_up_to_eight_and_can_be_recognized() {
         assert_eq!(masked.hash, MASK.apply(hash));
         assert_ne!(masked.hash, MASK.apply(hash + 1));
         assert_ne!(masked.hash, KeyMask { keyspace: "other", ..MASK }.apply(hash));
-        assert_ne!(masked.hash, KeyMask { secret: MaskSecret::default(), ..MASK }.apply(hash));
+        assert_ne!(masked.hash, KeyMask { secret: [0; 16], ..MASK }.apply(hash));
     }
     let key = KeyExcerpt::of(b"a \"long\" key");
     assert_eq!(key.format_name(MASK, true), r#"a \"long\" key"#);

@@ -4,11 +4,11 @@
 //! id. Of two definitions the higher version wins, then the higher author id, then the higher
 //! content, so every node chooses the same one.
 
+pub use coronet_model::keyspace::DEFAULT_NAME;
 use thiserror::Error;
 
 use crate::bytes::{Reader, read_bool, read_list, read_text, write_list, write_text};
 use crate::causality::resolve::Conflicts;
-use crate::hash::key_hash;
 use crate::ids::{KeyspaceId, NodeId};
 use crate::placement::table::MAX_REPLICAS;
 use crate::quorum::QuorumSize;
@@ -23,9 +23,6 @@ pub const MAX_OPTIONS: usize = 64;
 /// Longest name or value of an engine option.
 pub const MAX_OPTION_BYTES: usize = 256;
 
-/// The keyspace that always exists.
-pub const DEFAULT_NAME: &str = "default";
-
 /// With the value `yes`, this setting lets a CREATE use the name of a dropped keyspace.
 pub const REUSE_NAME: &str = "reuse_name";
 
@@ -33,42 +30,6 @@ pub const REUSE_NAME: &str = "reuse_name";
 const FIRST_DROPPED_VERSION: u64 = 1 << 62;
 /// From there on, each drop and each reuse of the name begins a range of this many versions.
 const VERSIONS_PER_RANGE: u64 = 1 << 32;
-
-/// Arbitrary, but part of the format on disk.
-const FEED_ID_OFFSET: u32 = 0x9e37_79b9;
-
-impl KeyspaceId {
-    /// The id of [`DEFAULT_NAME`].
-    pub const DEFAULT: KeyspaceId = KeyspaceId(0);
-    /// The lowest id of a named keyspace. Lower ids belong to the default keyspace and to internal
-    /// data of nodes.
-    pub const FIRST_NAMED: KeyspaceId = KeyspaceId(16);
-
-    pub fn of(name: &str) -> Self {
-        if name == DEFAULT_NAME {
-            return KeyspaceId::DEFAULT;
-        }
-        KeyspaceId(key_hash(name.as_bytes()) as u32) // the lower half
-    }
-
-    /// The id under which an engine stores the feed logs of this keyspace.
-    pub fn feed_id(self) -> KeyspaceId {
-        KeyspaceId(self.0.wrapping_add(FEED_ID_OFFSET))
-    }
-
-    /// Combines the hash of a key or prefix with the keyspace. Contexts and cursors are bound to
-    /// the result, so that those of another keyspace are refused.
-    #[inline]
-    pub fn bind_hash(self, hash: u64) -> u64 {
-        if self == KeyspaceId::DEFAULT { hash } else { hash ^ key_hash(&self.0.to_le_bytes()) }
-    }
-}
-
-impl std::fmt::Display for KeyspaceId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:08x}", self.0)
-    }
-}
 
 /// The definition was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

@@ -1,17 +1,13 @@
-//! Pure logic of a Coronet cluster: placement, causality, request coordination and gossip.
+//! Pure logic of a Coronet cluster: placement, request coordination, consensus and gossip.
 //!
 //! Everything here is a function of its arguments: no sockets, clocks, threads, files or
 //! randomness, so one simulator seed replays one history. Binary formats are little endian and
 //! versioned.
 //!
-//! A module imports only those above it in this list:
+//! Identifiers, objects and the placement table are in [`coronet_model`], and are exported here
+//! again. A module imports only those above it in this list:
 //!
-//! * [`bytes`], [`mod@hash`], [`ids`], [`extensions`]: the fields of formats, the key hash,
-//!   identifiers and units, optional fields.
-//! * [`causality`]: dotted version vectors, stored objects, client contexts, the hybrid clock; and
-//!   the [`data_types`], which merge by themselves.
-//! * [`leaves`]: the 256 parts of a partition, and their sums.
-//! * [`placement`]: keys to partitions, partitions to nodes and cores.
+//! * [`placement`]: plans which nodes replicate which partitions.
 //! * [`quorum`]: R and W, and the replicas of a request.
 //! * [`keyspace`]: the definitions of keyspaces.
 //! * [`region`]: asynchronous replication between clusters.
@@ -28,18 +24,12 @@
 //! * [`migrate`]: readers of what earlier releases have stored.
 
 pub mod anti_entropy;
-pub mod bytes;
-pub mod causality;
 pub mod collection;
 pub mod consensus;
 pub mod coordinate;
-pub mod extensions;
 pub mod feed;
 pub mod gossip;
-pub mod hash;
-pub mod ids;
 pub mod keyspace;
-pub mod leaves;
 pub mod migrate;
 pub mod placement;
 pub mod quorum;
@@ -49,26 +39,22 @@ pub mod time;
 pub mod topology;
 pub mod upgrade;
 
-pub use causality::amnesia::Amnesia;
-pub use causality::context::{CausalContext, ContextError};
-pub use causality::data_types;
-pub use causality::dot::Dot;
-pub use causality::expiry::Expiry;
-pub use causality::hlc::{Hlc, HybridClock};
-pub use causality::horizon::Horizon;
-pub use causality::merge::{MergeOutcome, merge, merge_all};
-pub use causality::object::{Object, ObjectError, ObjectRef, Sibling, SiblingRef, Token};
-pub use causality::resolve::{Conflicts, select_visible};
-pub use causality::vector::VersionVector;
-pub use hash::key_hash;
-pub use ids::{Actor, CoreId, Epoch, Incarnation, NodeId, PartitionId};
-pub use ids::{Cycle, KeyspaceId, Micros};
+pub use coronet_model::{
+    Actor, Amnesia, CausalContext, Conflicts, ContextError, CoreId, Cycle, Dot, Epoch, Expiry, Hlc,
+    Horizon, HybridClock, Incarnation, KeyspaceId, MergeOutcome, Micros, NodeId, Object,
+    ObjectError, ObjectRef, PartitionId, PartitionMap, PartitionMapError, PlacedNode,
+    PlacementTable, PlacementTableError, Sibling, SiblingRef, Subpartition, Token, VersionVector,
+    key_hash, merge, merge_all, select_visible,
+};
+pub use coronet_model::{bytes, causality, data_types, extensions, hash, ids, leaves};
 pub use keyspace::Replication;
-pub use placement::partition::{PartitionMap, PartitionMapError};
-pub use placement::subpartition::Subpartition;
-pub use placement::table::{PlacedNode, PlacementTable, PlacementTableError};
 pub use topology::Topology;
 
 #[cfg(test)]
 #[path = "../../server/tests/fixed_bytes/mod.rs"]
 mod fixed_bytes;
+
+#[cfg(test)]
+#[allow(dead_code, reason = "the tests of coronet-model use the rest")]
+#[path = "../model/src/causality/tests.rs"]
+mod test_objects;

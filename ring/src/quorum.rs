@@ -1,5 +1,6 @@
 //! Quorum sizes and replica sets.
 
+pub use coronet_model::options::QuorumMode;
 use coronet_probe::{Bug, seeded};
 use smallvec::SmallVec;
 
@@ -52,17 +53,6 @@ impl QuorumSize {
             _ => self.count_required(n),
         }
     }
-}
-
-/// Which nodes count toward a quorum.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub enum QuorumMode {
-    /// Replicas, and fallback replicas in place of unreachable ones: available for longer, but a
-    /// read may miss an acknowledged write until the hints are delivered.
-    Sloppy,
-    /// Only the N replicas.
-    #[default]
-    Strict,
 }
 
 /// A node as a coordinator sees it.

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 
 use coronet_ring::placement::table::{PlacedNode, PlacementTable, PlacementTableError};
+use coronet_ring::placement::{
+    analyze_copysets, count_moves, create_table, measure_balance, rebalance_table,
+};
 use coronet_ring::{Epoch, NodeId, PartitionMap, Subpartition, key_hash};
 use proptest::prelude::*;
 
@@ -16,7 +19,7 @@ fn build_nodes(count: usize, racks: usize) -> Vec<PlacedNode> {
 }
 
 fn build_placement(partitions: u32, max_replicas: u8, nodes: Vec<PlacedNode>) -> PlacementTable {
-    PlacementTable::create(Epoch(1), partitions, max_replicas, nodes).unwrap()
+    create_table(Epoch(1), partitions, max_replicas, nodes).unwrap()
 }
 
 /// Preference lists have distinct nodes; a shorter list is the beginning of a longer one; replicas
@@ -46,7 +49,7 @@ fn measure_spread(counts: impl Iterator<Item = usize> + Clone) -> usize {
 fn equal_nodes_differ_by_at_most_one_partition() {
     for count in [3, 4, 5, 6, 7, 9, 10, 30, 100, 300] {
         let table = build_placement(1024, 3, build_nodes(count, 3));
-        let balance = table.measure_balance();
+        let balance = measure_balance(&table);
         // With racks of different sizes the bound per rack can prevent an even distribution.
         assert!(
             measure_spread(balance.nodes.iter().map(|n| n.partitions)) <= 1 || count % 3 != 0,
@@ -58,7 +61,7 @@ fn equal_nodes_differ_by_at_most_one_partition() {
         assert_eq!(balance.max_quota_gap, 0);
         assert_eq!(balance.under_replicated, 0);
         assert_eq!(balance.racks_violated, 0);
-        let one_per_rack = build_placement(1024, 3, build_nodes(count, count)).measure_balance();
+        let one_per_rack = measure_balance(&build_placement(1024, 3, build_nodes(count, count)));
         assert!(
             measure_spread(one_per_rack.nodes.iter().map(|n| n.partitions)) <= 1,
             "{count} nodes, one per rack"
@@ -75,17 +78,17 @@ fn join_moves_only_the_new_nodes_share() {
     for count in [3, 5, 6, 10, 30, 100] {
         let all = build_nodes(count + 1, count + 1);
         let before = build_placement(1024, 3, all[..count].to_vec());
-        let after = before.rebalance(Epoch(2), all).unwrap();
-        let moves = before.count_moves_to(&after);
+        let after = rebalance_table(&before, Epoch(2), all).unwrap();
+        let moves = count_moves(&before, &after);
         let new_share =
-            after.measure_balance().nodes.iter().map(|node| node.partitions).min().unwrap();
-        assert_eq!(after.measure_balance().max_quota_gap, 0);
+            measure_balance(&after).nodes.iter().map(|node| node.partitions).min().unwrap();
+        assert_eq!(measure_balance(&after).max_quota_gap, 0);
         assert_eq!(moves.receivers.len(), 1, "only the new node receives partitions");
         assert!(moves.moved <= 3 * 1024 / (count + 1) + 1, "{count}");
         assert!(moves.moved >= new_share, "{count}");
-        let back = after.rebalance(Epoch(3), before.nodes().to_vec()).unwrap();
+        let back = rebalance_table(&after, Epoch(3), before.nodes().to_vec()).unwrap();
         assert_eq!(
-            after.count_moves_to(&back).moved,
+            count_moves(&after, &back).moved,
             moves.moved,
             "a leave moves as much as the join did"
         );
@@ -100,7 +103,7 @@ fn join_moves_fewer_keys_than_hash_modulo_nodes() {
     let map = PartitionMap::new(4096, 1).unwrap();
     for count in [3, 6, 12, 30, 99, 300] {
         let before = build_placement(4096, 3, build_nodes(count, 3));
-        let after = before.rebalance(Epoch(2), build_nodes(count + 1, 3)).unwrap();
+        let after = rebalance_table(&before, Epoch(2), build_nodes(count + 1, 3)).unwrap();
         let mut moved = 0;
         let mut modulo = 0;
         for key in 0..SAMPLED_KEYS {
@@ -122,7 +125,7 @@ fn join_moves_fewer_keys_than_hash_modulo_nodes() {
             modulo.abs_diff(expected) < SAMPLED_KEYS / 50,
             "{count}: {modulo}, expected {expected}"
         );
-        assert!(before.measure_balance().max_quota_gap <= 1, "{count}");
+        assert!(measure_balance(&before).max_quota_gap <= 1, "{count}");
     }
 }
 
@@ -137,34 +140,34 @@ fn changes_move_at_most_one_percent_above_the_minimum() {
     drained[0].weight = 0;
     let replaced = [&all[..4], &all[6..12]].concat();
     for change in [all.clone(), heavier, drained, replaced] {
-        let after = before.rebalance(Epoch(2), change).unwrap();
+        let after = rebalance_table(&before, Epoch(2), change).unwrap();
         let held = |table: &PlacementTable, id: NodeId| {
-            let share = table.measure_balance().nodes.into_iter().find(|node| node.id == id);
+            let share = measure_balance(table).nodes.into_iter().find(|node| node.id == id);
             share.map_or(0, |node| node.partitions)
         };
         let grown = |id: NodeId| held(&after, id).saturating_sub(held(&before, id));
         let min: usize = after.nodes().iter().map(|node| grown(node.id)).sum();
         // Racks can rule out a direct move of a removed node's last replicas; then another replica
         // moves as well.
-        let moved = before.count_moves_to(&after).moved;
+        let moved = count_moves(&before, &after).moved;
         assert!((min..=min + min / 100).contains(&moved), "{moved}, at least {min}");
-        assert_eq!(after.measure_balance().max_quota_gap, 0);
+        assert_eq!(measure_balance(&after).max_quota_gap, 0);
     }
 }
 
 #[test]
 fn too_few_nodes_or_racks_are_reported() {
-    let two = build_placement(64, 3, build_nodes(2, 2)).measure_balance();
+    let two = measure_balance(&build_placement(64, 3, build_nodes(2, 2)));
     assert_eq!(two.under_replicated, 64);
     assert_eq!(two.racks_shared, 0);
     assert_eq!(two.racks_violated, 0);
-    let one_rack = build_placement(64, 3, build_nodes(5, 1)).measure_balance();
+    let one_rack = measure_balance(&build_placement(64, 3, build_nodes(5, 1)));
     assert_eq!(one_rack.racks_shared, 64);
     assert_eq!(one_rack.racks_violated, 0);
     let mut uneven = build_nodes(6, 1);
     uneven[0].rack = "b".to_owned();
     uneven[1].rack = "c".to_owned();
-    let uneven = build_placement(64, 3, uneven).measure_balance();
+    let uneven = measure_balance(&build_placement(64, 3, uneven));
     assert_eq!(uneven.racks_violated, 0);
     assert_eq!(uneven.max_quota_gap, 0);
     assert_eq!(
@@ -176,9 +179,8 @@ fn too_few_nodes_or_racks_are_reported() {
 
 #[test]
 fn invalid_parameters_are_refused() {
-    let create = |partitions, max_replicas, nodes| {
-        PlacementTable::create(Epoch(1), partitions, max_replicas, nodes)
-    };
+    let create =
+        |partitions, max_replicas, nodes| create_table(Epoch(1), partitions, max_replicas, nodes);
     assert_eq!(create(12, 3, build_nodes(3, 1)), Err(PlacementTableError::Partitions(12)));
     assert_eq!(create(16, 0, build_nodes(3, 1)), Err(PlacementTableError::Replicas(0)));
     assert_eq!(create(16, 3, vec![]), Err(PlacementTableError::Nodes(0)));
@@ -212,14 +214,14 @@ proptest! {
         let mut table = build_placement(64, max_replicas, first);
         for nodes in std::iter::once(None).chain(versions.map(Some)) {
             if let Some(nodes) = nodes {
-                let again = table.rebalance(Epoch(2), nodes.clone()).unwrap();
-                table = table.rebalance(Epoch(2), nodes).unwrap();
+                let again = rebalance_table(&table, Epoch(2), nodes.clone()).unwrap();
+                table = rebalance_table(&table, Epoch(2), nodes).unwrap();
                 prop_assert_eq!(&table, &again);
             }
             check_preference_lists(&table);
-            let balance = table.measure_balance();
+            let balance = measure_balance(&table);
             prop_assert_eq!(balance.racks_violated, 0);
-            let leading = table.limited_to(3).measure_balance();
+            let leading = measure_balance(&table.limited_to(3));
             prop_assert_eq!(leading.racks_violated, 0);
             prop_assert!(leading.max_quota_gap <= 1, "{:?}", leading);
             let has_enough = usable(&table.nodes().to_vec()) >= usize::from(max_replicas);
@@ -245,7 +247,7 @@ proptest! {
 #[test]
 fn placement_table_encodes_to_the_bytes_of_format_1() {
     let node = PlacedNode { id: NodeId(7), rack: "a".to_owned(), weight: 2 };
-    let table = PlacementTable::create(Epoch(9), 2, 2, vec![node]).unwrap();
+    let table = create_table(Epoch(9), 2, 2, vec![node]).unwrap();
     let mut bytes = Vec::new();
     table.encode(&mut bytes);
     let expected = [
@@ -264,8 +266,8 @@ fn any_of_three_racks_may_fail_but_not_one_of_two() {
     let copysets = |racks: u128| {
         let node =
             |id: u128| PlacedNode { id: NodeId(id), rack: (id % racks).to_string(), weight: 1 };
-        let table = PlacementTable::create(Epoch(1), 256, 6, (1..=6).map(node).collect()).unwrap();
-        table.limited_to(3).analyze_copysets()
+        let table = create_table(Epoch(1), 256, 6, (1..=6).map(node).collect()).unwrap();
+        analyze_copysets(&table.limited_to(3))
     };
     let of_three = copysets(3);
     assert!(of_three.critical_racks.is_empty(), "{of_three:?}");
@@ -280,18 +282,18 @@ fn any_of_three_racks_may_fail_but_not_one_of_two() {
 fn copysets_stay_few_through_joins_and_leaves_with_minimal_moves() {
     let all = build_nodes(120, 3);
     let mut table = build_placement(1024, 3, all[..99].to_vec());
-    let copysets = table.analyze_copysets();
+    let copysets = analyze_copysets(&table);
     assert!(copysets.count <= 140 && copysets.max_peers <= 10, "{copysets:?}");
     for step in 1_usize..=40 {
         let nodes = all[step / 2..99 + step.div_ceil(2)].to_vec();
-        let next = table.rebalance(Epoch(2), nodes).unwrap();
-        let moves = table.count_moves_to(&next);
+        let next = rebalance_table(&table, Epoch(2), nodes).unwrap();
+        let moves = count_moves(&table, &next);
         assert!(moves.receivers.len() == 1 || moves.givers.len() == 1, "{moves:?}");
-        let balance = next.measure_balance();
+        let balance = measure_balance(&next);
         assert_eq!((balance.max_quota_gap, balance.racks_shared), (0, 0));
         table = next;
     }
-    let copysets = table.analyze_copysets();
+    let copysets = analyze_copysets(&table);
     assert!(copysets.count <= 400 && copysets.max_peers <= 32, "{copysets:?}");
 }
 
@@ -299,8 +301,8 @@ fn copysets_stay_few_through_joins_and_leaves_with_minimal_moves() {
 fn node_101_takes_one_percent_of_the_replicas_whatever_the_length_of_the_lists() {
     for max_replicas in [3, 7] {
         let before = build_placement(1024, max_replicas, build_nodes(100, 3));
-        let after = before.rebalance(Epoch(2), build_nodes(101, 3)).unwrap();
-        let moves = before.limited_to(3).count_moves_to(&after.limited_to(3));
+        let after = rebalance_table(&before, Epoch(2), build_nodes(101, 3)).unwrap();
+        let moves = count_moves(&before.limited_to(3), &after.limited_to(3));
         assert_eq!((moves.moved, moves.replicas), (30, 3072));
     }
 }
@@ -309,10 +311,10 @@ fn node_101_takes_one_percent_of_the_replicas_whatever_the_length_of_the_lists()
 fn larger_n_is_balanced_on_equal_racks() {
     for (count, racks) in [(7, 1), (12, 3), (30, 10)] {
         let before = build_placement(256, 7, build_nodes(count, racks));
-        let after = before.rebalance(Epoch(2), build_nodes(count + racks, racks)).unwrap();
+        let after = rebalance_table(&before, Epoch(2), build_nodes(count + racks, racks)).unwrap();
         for n in 4..=7 {
             for table in [&before, &after] {
-                let gap = table.limited_to(n).measure_balance().max_quota_gap;
+                let gap = measure_balance(&table.limited_to(n)).max_quota_gap;
                 assert!(gap <= 1, "{count} nodes, N = {n}: {gap}");
             }
         }
@@ -360,8 +362,8 @@ fn split_to_an_invalid_number_is_refused() {
 #[test]
 fn split_gives_even_shares_to_more_nodes_than_partitions() {
     let table = build_placement(16, 3, build_nodes(3, 3)).split_into(1024).unwrap();
-    let grown = table.rebalance(Epoch(2), build_nodes(96, 3)).unwrap();
+    let grown = rebalance_table(&table, Epoch(2), build_nodes(96, 3)).unwrap();
     check_preference_lists(&grown);
-    let mut shares = grown.measure_balance().nodes.into_iter().map(|share| share.partitions);
+    let mut shares = measure_balance(&grown).nodes.into_iter().map(|share| share.partitions);
     assert!(shares.all(|share| (31..=33).contains(&share)));
 }

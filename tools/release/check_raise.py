@@ -20,7 +20,7 @@ from transcript import Step, parse_steps
 CLUSTER_VERSION = 3
 POLL_SECONDS = 0.001
 READING_VERBS = ("await", "await-http", "await-stored", "values", "exit", "lines", "rounds-read")
-# These three are in docs/internals/FORMATS.md and ring/src/topology/version.rs.
+# These three are in docs/internals/FORMATS.md and ring/model/src/topology/version.rs.
 PLEDGED_VIEW = re.compile(rb"\ACORONETC.{8}" + re.escape(bytes([CLUSTER_VERSION + 1])), re.S)
 RAISE_ENTRY = re.compile(re.escape(bytes([33, CLUSTER_VERSION])) + rb".\0{3}", re.S)
 RAISED_VIEW = re.compile(rb"CRTP.*" + re.escape(struct.pack("<BIB", 1, 1, CLUSTER_VERSION)), re.S)

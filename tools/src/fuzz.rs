@@ -41,7 +41,14 @@ pub fn targets() -> Vec<(&'static str, Target)> {
         ("placement_table", fuzz_placement_table),
         ("gossip_message", fuzz_gossip_message),
     ];
-    let libraries = coronet_net::fuzz::ENTRIES.iter().chain(coronet_lsm::fuzz::ENTRIES);
+    let libraries = [
+        coronet_net::fuzz::ENTRIES,
+        coronet_peer::fuzz::ENTRIES,
+        coronet_front_end::fuzz::ENTRIES,
+        coronet_lsm::fuzz::ENTRIES,
+    ]
+    .into_iter()
+    .flatten();
     libraries.copied().chain(local).collect()
 }
 

@@ -2,6 +2,8 @@
 //! in the documentation.
 #![allow(clippy::expect_used)] // a test helper that cannot read the tree has nothing to test
 
+#[path = "layering/client.rs"]
+mod client;
 #[path = "layering/components.rs"]
 mod components;
 #[path = "layering/ring.rs"]
@@ -15,12 +17,17 @@ const TOP_DIRS: [&str; 10] =
     ["ring/", "lsm/", "net/", "server/", "tools/", "benches/", "perf/", "docs/", "fuzz/", ".ci/"];
 
 /// Each after those that it may depend on.
-const LIBRARIES: [&str; 11] = [
+const LIBRARIES: [&str; 16] = [
     "probe",
     "crc",
+    "model",
     "ring",
     "lsm",
+    "wire",
     "net",
+    "text",
+    "front-end",
+    "peer",
     "server",
     "backup",
     "relay",
@@ -111,13 +118,24 @@ fn crates_depend_only_on_the_layers_below() {
     let allowed: BTreeMap<&str, (&str, &[&str])> = BTreeMap::from([
         ("probe", ("tools/probe", &[] as &[&str])),
         ("crc", ("lsm/crc", &[])),
-        ("ring", ("ring", &["probe"])),
+        ("model", ("ring/model", &["probe"])),
+        ("ring", ("ring", &["probe", "model"])),
         ("lsm", ("lsm", &["probe", "crc"])),
-        ("net", ("net", &["crc", "ring"])),
+        ("wire", ("net/wire", &["crc", "model"])),
+        ("net", ("net", &["model", "wire"])),
+        ("text", ("net/text", &["model"])),
+        ("front-end", ("net/front_end", &["crc", "ring", "wire", "text"])),
+        ("peer", ("net/peer", &["crc", "ring", "wire"])),
         ("script", ("server/script", &[])),
-        ("server", ("server", &["probe", "crc", "ring", "lsm", "net", "script"])),
-        ("backup", ("tools/backup", &["probe", "ring", "lsm", "net"])),
-        ("relay", ("tools/relay", &["probe", "ring", "net"])),
+        (
+            "server",
+            (
+                "server",
+                &["probe", "crc", "ring", "lsm", "net", "text", "front-end", "peer", "script"],
+            ),
+        ),
+        ("backup", ("tools/backup", &["probe", "ring", "lsm", "net", "text"])),
+        ("relay", ("tools/relay", &["probe", "ring", "net", "text"])),
         ("sim", ("tools/sim/env", &["lsm"])),
         ("sim-cluster", ("tools/sim/cluster", &LIBRARIES[..LIBRARIES.len() - 2])),
         // Without the simulator, which would compile node and engine a second time.
@@ -235,7 +253,9 @@ fn only_rt_names_the_runtime() {
 
 #[test]
 fn only_clients_name_async_sockets() {
-    for dir in ["ring/src", "lsm/src", "tools/sim/env/src", "server/src/node", "net/src"] {
+    let pure =
+        ["ring/src", "ring/model", "net/src", "net/wire", "net/text", "net/front_end", "net/peer"];
+    for dir in pure.into_iter().chain(["lsm/src", "tools/sim/env/src", "server/src/node"]) {
         for file in find_files(&find_workspace_root().join(dir), ".rs") {
             if !to_relative_path(&file).starts_with("net/src/client") {
                 let words = ["tokio::", "std::net::Tcp", "std::os::fd"];

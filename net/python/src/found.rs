@@ -40,7 +40,7 @@ fn read_sibling(sibling: &Bound<'_, PyAny>) -> PyResult<Sibling> {
     let value: Vec<u8> = sibling.getattr("value")?.extract()?;
     let expires_at: Option<f64> = sibling.getattr("expires_at")?.extract()?;
     Ok(Sibling {
-        hlc: sibling.getattr("hlc")?.extract().map(coronet_ring::Hlc)?,
+        hlc: sibling.getattr("hlc")?.extract().map(coronet_net::Hlc)?,
         tombstone: false,
         typed: sibling.hasattr("typed")?.then(|| TypedValue::decode(&value)).flatten(),
         expires_at: expires_at

@@ -7,7 +7,7 @@ use coronet_net::client::{
     self, Client, ClientError, Condition, FeedStart, ListOptions, Position, RequestOptions,
 };
 use coronet_net::codec::AdminRequest;
-use coronet_net::text::format_millis_setting;
+use coronet_text::format_millis_setting;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;

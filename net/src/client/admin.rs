@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use coronet_ring::CoreId;
-use coronet_ring::topology::Command;
+use coronet_model::CoreId;
+use coronet_model::topology::TopologyChange;
 
 use super::call::Target;
 use super::host::Instant;
@@ -40,7 +40,7 @@ impl Client {
     }
 
     /// Returns what the node that this client connected to first knows of its cluster: members,
-    /// keyspaces and topology, as an encoded [`snapshot`](coronet_ring::gossip::snapshot).
+    /// keyspaces and topology, as an encoded snapshot of its gossip.
     pub async fn cluster_view(&self) -> Result<Vec<u8>, ClientError> {
         let options = RequestOptions::default();
         let request = Request::Cluster(ClusterRequest::View);
@@ -50,9 +50,8 @@ impl Client {
 
     /// Changes the topology of the cluster: begins a change of its placement, or cancels one.
     /// Returns once the change has begun, not when it has finished.
-    pub async fn change_topology(&self, command: &Command) -> Result<(), ClientError> {
-        let mut encoded = Vec::new();
-        command.encode(&mut encoded);
+    pub async fn change_topology(&self, change: &impl TopologyChange) -> Result<(), ClientError> {
+        let encoded = change.encode_change();
         let request = Request::Cluster(ClusterRequest::Change(&encoded));
         let options = RequestOptions::default();
         self.inner.call(Target::Core(CoreId(0)), &request, &options).await?;

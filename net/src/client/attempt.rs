@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use coronet_ring::causality::superseded::RETRY_HORIZON_MICROS;
+use coronet_model::causality::superseded::RETRY_HORIZON_MICROS;
 
 use super::ClientError;
 use super::builder::ClientBuilder;

@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use coronet_ring::CoreId;
-use coronet_ring::topology::Command;
+use coronet_model::CoreId;
+use coronet_model::topology::TopologyChange;
 use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 
@@ -303,8 +303,8 @@ impl Client {
     }
 
     /// Begins or cancels a change of the topology. See [`super::Client::change_topology`].
-    pub fn change_topology(&self, command: &Command) -> Result<(), ClientError> {
-        self.block_on(self.client.change_topology(command))
+    pub fn change_topology(&self, change: &impl TopologyChange) -> Result<(), ClientError> {
+        self.block_on(self.client.change_topology(change))
     }
 
     /// Measures the round-trip time to a data core. See [`super::Client::ping`].

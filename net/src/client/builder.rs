@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+#[cfg(feature = "tls")]
 use rustls::ClientConfig;
 
 use super::address::Addresses;
@@ -37,6 +38,7 @@ pub struct ClientBuilder {
     pub(super) attempt_timeout: Duration,
     pub(super) topology_max_age: Duration,
     pub(super) is_pinned: bool,
+    #[cfg(feature = "tls")]
     pub(super) tls: Option<Arc<ClientConfig>>,
     pub(super) credentials: Option<CredentialsBuf>,
 }
@@ -53,6 +55,7 @@ impl ClientBuilder {
             attempt_timeout: Duration::from_secs(2),
             topology_max_age: Duration::from_secs(5),
             is_pinned: false,
+            #[cfg(feature = "tls")]
             tls: None,
             credentials: None,
         }
@@ -135,6 +138,7 @@ impl ClientBuilder {
     /// Encrypts all connections; [`tls`](super::tls) loads the settings from files. The certificate
     /// of a node must name the host in the address that it advertises.
     #[must_use]
+    #[cfg(feature = "tls")]
     pub fn tls(mut self, config: Arc<ClientConfig>) -> Self {
         self.tls = Some(config);
         self

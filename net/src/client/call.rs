@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coronet_ring::keyspace::DEFAULT_NAME;
-use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId};
+use coronet_model::keyspace::DEFAULT_NAME;
+use coronet_model::{CoreId, KeyspaceId, NodeId, PartitionId};
 
 use super::ClientError;
 use super::address::Addresses;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Subpartition};
+use coronet_model::{Epoch, NodeId, PartitionId, PlacementTable, Subpartition};
 
 use super::address::Address;
 use super::builder::ClientBuilder;
@@ -363,7 +363,8 @@ async fn connect_to_seed(
 
 #[cfg(test)]
 mod tests {
-    use coronet_ring::PlacedNode;
+    use coronet_model::PlacedNode;
+    use coronet_ring::placement::create_table;
 
     use super::*;
     use crate::codec::TopologyNode;
@@ -385,7 +386,7 @@ mod tests {
         let nodes: Vec<_> = (1..=5).map(describe).collect();
         let placed =
             nodes.iter().map(|node| PlacedNode { id: node.id, rack: node.rack.clone(), weight: 1 });
-        let table = PlacementTable::create(Epoch(1), 64, 3, placed.collect()).unwrap();
+        let table = create_table(Epoch(1), 64, 3, placed.collect()).unwrap();
         let topology = Topology { replicas: 3, nodes, table: Some(table), missing: Vec::new() };
         let contact = new_node(1);
         ClusterView::new(Arc::clone(&contact), topology, &ClusterView::standalone(contact)).unwrap()
@@ -418,7 +419,7 @@ mod tests {
         let second = view.choose_node(target, &[]);
         assert!(second.id != first.id);
         assert!(replicas.contains(&second.id));
-        let any_core = Target::Core(coronet_ring::CoreId(0));
+        let any_core = Target::Core(coronet_model::CoreId(0));
         assert_eq!(view.choose_node(any_core, &[]).id, view.contact.id);
     }
 }

@@ -1,7 +1,8 @@
 //! Conditional writes and linearizable reads of one key.
 
-use coronet_ring::causality::context::MAX_CONTEXT_BYTES;
-use coronet_ring::consensus::{self, Action, ConditionalWrite};
+use coronet_model::causality::context::MAX_CONTEXT_BYTES;
+use coronet_model::conditional;
+use coronet_model::conditional::{Action, ConditionalWrite};
 
 use super::call::{Target, check_size};
 use super::{Client, ClientError, GetResponse, PutResponse, ReplyInfo, RequestOptions};
@@ -110,11 +111,11 @@ impl Client {
         options: &RequestOptions,
     ) -> Result<ConditionalResult, ClientError> {
         let (condition, context): (_, &[u8]) = match condition {
-            Condition::Absent => (consensus::Condition::Absent, &[]),
-            Condition::Present => (consensus::Condition::Present, &[]),
+            Condition::Absent => (conditional::Condition::Absent, &[]),
+            Condition::Present => (conditional::Condition::Present, &[]),
             Condition::Unchanged(context) => {
                 check_size("context", context.len(), 1, MAX_CONTEXT_BYTES as u32)?;
-                (consensus::Condition::Unchanged, context)
+                (conditional::Condition::Unchanged, context)
             }
         };
         self.send_conditional(key, ConditionalWrite::new(condition, action), context, options).await

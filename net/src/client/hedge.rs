@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use coronet_ring::NodeId;
+use coronet_model::NodeId;
 
 use super::attempt::{AttemptError, Call};
 use super::call::{ClientInner, Target};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coronet_ring::KeyspaceId;
+use coronet_model::KeyspaceId;
 
 use super::call::Target;
 use super::{Client, ClientError, RequestOptions};

@@ -1,6 +1,6 @@
 //! Routes keys to the data cores of one node.
 
-use coronet_ring::{CoreId, Epoch, NodeId, PartitionId, PartitionMap};
+use coronet_model::{CoreId, Epoch, NodeId, PartitionId, PartitionMap};
 
 use crate::VERSION;
 use crate::codec::HelloReply;

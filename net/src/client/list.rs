@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use coronet_ring::PartitionId;
+use coronet_model::PartitionId;
 use tokio::task::JoinHandle;
 
 use super::call::{ClientInner, Target, check_size};

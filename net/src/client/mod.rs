@@ -91,6 +91,7 @@ mod region;
 mod report;
 mod salted;
 mod stamp;
+#[cfg(feature = "tls")]
 pub mod tls;
 mod token;
 mod topology;

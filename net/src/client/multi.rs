@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coronet_ring::CoreId;
+use coronet_model::CoreId;
 use tokio::task::JoinSet;
 
 use super::call::{ClientInner, Target, to_key_error};

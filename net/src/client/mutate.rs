@@ -1,7 +1,7 @@
 //! Counters, sets, registers and maps: values whose concurrent writes merge automatically.
 
-use coronet_ring::Hlc;
-use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
+use coronet_model::Hlc;
+use coronet_model::conditional::{Action, Condition, ConditionalWrite};
 
 use super::call::Target;
 use super::{Client, ClientError, ReplyInfo, RequestOptions};

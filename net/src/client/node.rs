@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use coronet_ring::{CoreId, NodeId, PartitionId, PartitionMap, key_hash};
+use coronet_model::{CoreId, NodeId, PartitionId, PartitionMap, key_hash};
 use tokio::net::TcpStream;
 
 use super::address::Address;
@@ -17,7 +17,6 @@ use super::host::{Instant, timeout_at, with_simulated};
 use super::layout::Layout;
 use super::link::Link;
 use super::probe::Probe;
-use super::tls::encrypt_stream;
 use super::topology::Topology;
 use super::{ClientError, lock};
 use crate::codec::{CredentialsBuf, ErrorReply, Hello, Request, TopologyReply};
@@ -283,17 +282,15 @@ async fn open_link(
         }
         let stream = TcpStream::connect((address.host.as_str(), port)).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
-        let (link, reply) = match &settings.tls {
-            Some(config) => {
-                let stream = encrypt_stream(config, &address.host, stream).await.map_err(failed)?;
-                Link::open(stream, &hello, settings.max_in_flight).await?
-            }
-            None => {
-                check_plain_login(&hello, stream.peer_addr().map_err(failed)?.ip())
-                    .map_err(failed)?;
-                Link::open(stream, &hello, settings.max_in_flight).await?
-            }
-        };
+        #[cfg(feature = "tls")]
+        if let Some(config) = &settings.tls {
+            let stream =
+                super::tls::encrypt_stream(config, &address.host, stream).await.map_err(failed)?;
+            let (link, reply) = Link::open(stream, &hello, settings.max_in_flight).await?;
+            return Ok((link, Layout::new(&reply)?, reply.core));
+        }
+        check_plain_login(&hello, stream.peer_addr().map_err(failed)?.ip()).map_err(failed)?;
+        let (link, reply) = Link::open(stream, &hello, settings.max_in_flight).await?;
         Ok((link, Layout::new(&reply)?, reply.core))
     };
     match timeout_at(deadline, pin!(opening)).await {

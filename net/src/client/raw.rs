@@ -1,6 +1,6 @@
 //! Requests of operator tools for which the client has no dedicated method.
 
-use coronet_ring::CoreId;
+use coronet_model::CoreId;
 
 use super::call::Target;
 use super::node::build_hello;

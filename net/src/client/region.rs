@@ -1,6 +1,6 @@
 //! The requests of a relay between regions.
 
-use coronet_ring::CoreId;
+use coronet_model::CoreId;
 
 use super::call::Target;
 use super::{Client, ClientError, RequestOptions};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use coronet_ring::CoreId;
+use coronet_model::CoreId;
 
 use super::call::Target;
 use super::link::Replies;

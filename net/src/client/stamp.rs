@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coronet_ring::{CoreId, Expiry};
+use coronet_model::{CoreId, Expiry};
 
 use super::builder::ClientBuilder;
 use super::clock::{ClockReading, NodeClock, ServerClock};

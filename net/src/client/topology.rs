@@ -1,6 +1,6 @@
 //! The decoded TOPOLOGY reply, by which the client routes requests.
 
-use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Subpartition};
+use coronet_model::{Epoch, NodeId, PartitionId, PlacementTable, Subpartition};
 
 use super::ClientError;
 use crate::codec::{TopologyNode, TopologyReply};

@@ -1,6 +1,6 @@
 //! Recording of the requests that a node receives.
 
-use coronet_ring::CoreId;
+use coronet_model::CoreId;
 
 use super::call::Target;
 use super::{Client, ClientError, RequestOptions};
@@ -15,7 +15,7 @@ impl Client {
     ///
     /// ```no_run
     /// use coronet_net::codec::{TraceAction, TraceRequest};
-    /// use coronet_ring::CoreId;
+    /// use coronet_model::CoreId;
     ///
     /// # async fn example(client: coronet_net::client::Client, session: u64)
     /// # -> Result<(), coronet_net::client::ClientError> {

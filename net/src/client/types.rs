@@ -2,12 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
-use coronet_ring::{CoreId, Epoch, Hlc, NodeId};
+use coronet_model::{CoreId, Epoch, Hlc, NodeId};
 
 use crate::TypedValue;
 use crate::codec::{GetReply, ListEntry, PutReply};
 use crate::frame::{ReplyFlags, ReplyHeader};
-use crate::text::to_expiry_time;
+use crate::to_expiry_time;
 
 use super::ClientError;
 use super::link::Replies;

@@ -1,6 +1,6 @@
 //! The version of the cluster, and the releases, clocks and concerns of its nodes.
 
-use coronet_ring::topology::ClusterVersion;
+use coronet_model::topology::ClusterVersion;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

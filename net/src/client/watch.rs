@@ -1,9 +1,9 @@
 //! Follows the change feed of a keyspace (`docs/using/CHANGE_FEED.md`).
 
-use coronet_ring::data_types::read_siblings;
-use coronet_ring::feed::position::{FeedOrigin, MAX_POSITION_BYTES};
-use coronet_ring::feed::repeats::RepeatFilter;
-use coronet_ring::{Conflicts, Hlc, ObjectRef, PartitionId};
+use coronet_model::data_types::read_siblings;
+use coronet_model::feed::repeats::RepeatFilter;
+use coronet_model::feed::{FeedOrigin, MAX_POSITION_BYTES};
+use coronet_model::{Conflicts, Hlc, ObjectRef, PartitionId};
 
 use super::call::{Target, check_size};
 use super::link::Replies;
@@ -12,7 +12,7 @@ use crate::TypedValue;
 use crate::codec::{
     ChangeFormat, ChangedKey, DecodeError, GetReply, Request, WatchBody, WatchPage,
 };
-use crate::text::to_expiry_time;
+use crate::to_expiry_time;
 
 /// Where a [`Watch`] begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct Change {
     pub siblings: Vec<Sibling>,
     /// Time of the newest write, by the clock of its issuing replica.
     pub hlc: Hlc,
-    /// The encoded object, with dots and tombstones. [`coronet_ring::merge`] merges the objects of
+    /// The encoded object, with dots and tombstones. [`coronet_model::merge`] merges the objects of
     /// a key in any order.
     pub object: Vec<u8>,
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use coronet_net::client::{Client, ClientBuilder};
 use coronet_net::codec::{TopologyNode, TopologyReply};
 use coronet_net::{ErrorCode, Op, Status};
+use coronet_ring::placement::create_table;
 use coronet_ring::{Epoch, NodeId, PartitionMap, PlacedNode, PlacementTable};
 
 use crate::fake::{FakeConn, FakeNode, NodeConfig, ReceivedRequest, allocate_address};
@@ -159,7 +160,7 @@ fn build_placement_table(epoch: u64, count: usize) -> PlacementTable {
         rack: format!("rack {at}"),
         weight: 1,
     });
-    PlacementTable::create(Epoch(epoch), PARTITIONS, REPLICAS, placed.collect()).unwrap()
+    create_table(Epoch(epoch), PARTITIONS, REPLICAS, placed.collect()).unwrap()
 }
 
 /// Indexes of the nodes that hold a key, in order of preference.

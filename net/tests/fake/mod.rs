@@ -1,22 +1,26 @@
 //! Scripted node for client tests, on a real loopback socket.
 
+mod replies;
+
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use coronet_net::client::Client;
 use coronet_net::codec::{
-    ErrorReply, GetReplyWriter, Hello, HelloReply, PutReply, ReplySibling, Request, TopologyNode,
-    TopologyReply,
+    ErrorReply, GetReplyWriter, Hello, HelloReply, PutReply, Request, TopologyNode, TopologyReply,
 };
 use coronet_net::{
-    ErrorCode, FrameWriter, Limits, Op, ParseOutcome, ReplyFlags, ReplyHeader, RequestFlags,
-    RequestFrame, RequestHeader, Status,
+    ErrorCode, Limits, Op, ParseOutcome, ReplyFlags, ReplyHeader, RequestFlags, RequestFrame,
+    RequestHeader, Status,
 };
-use coronet_ring::{CoreId, Epoch, Expiry, Hlc, Incarnation, NodeId, PlacedNode, PlacementTable};
+use coronet_ring::placement::create_table;
+use coronet_ring::{CoreId, Epoch, Hlc, Incarnation, NodeId, PlacedNode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
+
+pub use replies::{build_sibling, encode_frame};
 
 #[derive(Debug, Clone)]
 pub struct ReceivedRequest {
@@ -69,7 +73,7 @@ impl NodeConfig {
             let cores = self.cores;
             let rack = "r".to_owned();
             let placed = vec![PlacedNode { id, rack: rack.clone(), weight: 1 }];
-            let placed = PlacementTable::create(self.epoch, self.partitions, 1, placed).unwrap();
+            let placed = create_table(self.epoch, self.partitions, 1, placed).unwrap();
             let mut table = Vec::new();
             placed.encode(&mut table);
             let address = "127.0.0.1:1".to_owned(); // clients ignore this address
@@ -237,18 +241,6 @@ impl FakeConn {
 }
 
 /// A plain value that never expires.
-pub fn build_sibling(hlc: Hlc, value: &[u8]) -> ReplySibling<'_> {
-    ReplySibling { hlc, tombstone: false, typed: false, expiry: Expiry::NEVER, value }
-}
-
-pub fn encode_frame(header: &ReplyHeader, body: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-    let mut out = Vec::new();
-    let mut frame = FrameWriter::reply(&mut out, header);
-    body(frame.body());
-    frame.finish();
-    out
-}
-
 /// Refuses every request with `code`.
 pub async fn refuse_requests(mut conn: FakeConn, code: ErrorCode, retry_after_ms: u32) {
     while let Some(request) = conn.next().await {

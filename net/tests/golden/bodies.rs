@@ -2,8 +2,8 @@
 
 use coronet_net::Op;
 use coronet_net::codec::{ChangedKey, GetReply, MutateReply, ReplySibling, WatchPage};
-use coronet_net::typed_json::TypedJson;
 use coronet_ring::Expiry;
+use coronet_text::TypedJson;
 use serde_json::{Value, json};
 
 /// `None` for operations other than GET, MUTATE and WATCH.

@@ -10,9 +10,9 @@ use coronet_net::{
     Consistency, Durability, ErrorCode, Limits, Op, Quorum, QuorumMode, ReplyFlags, ReplyHeader,
     RequestFlags, RequestHeader, Status,
 };
+use coronet_ring::placement::create_table;
 use coronet_ring::{
     CoreId, Epoch, Expiry, Hlc, Incarnation, KeyspaceId, NodeId, PartitionId, PlacedNode,
-    PlacementTable,
 };
 
 use crate::fake::{build_sibling, encode_frame};
@@ -141,7 +141,7 @@ pub fn build_topology_reply() -> TopologyReply {
     let placed =
         nodes.iter().map(|node| PlacedNode { id: node.id, rack: node.rack.clone(), weight: 1 });
     let mut table = Vec::new();
-    PlacementTable::create(Epoch(1), 2, 2, placed.collect()).unwrap().encode(&mut table);
+    create_table(Epoch(1), 2, 2, placed.collect()).unwrap().encode(&mut table);
     TopologyReply { replicas: 2, is_standalone: false, nodes, table, missing: Vec::new() }
 }
 

@@ -122,7 +122,7 @@ mod tests {
 
     use super::*;
     use crate::ObjectRef;
-    use crate::causality::tests::{build_put, write_object};
+    use crate::test_objects::{build_put, write_object};
 
     fn covers(bound: &CollectedDots, actor: u64, counter: u64, written: u64) -> bool {
         let dot = Dot::new(Actor(actor), counter);

@@ -3,11 +3,11 @@
 use coronet_probe::{Bug, seeded};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::RecordValue;
 use super::batch::Batch;
 use super::draft::{Draft, DraftWrite};
-use super::record::RecordValue;
-use super::request::{Action, Condition, ConditionalWrite};
 use super::script::{ScriptCall, ScriptInput, ScriptRunner};
+use super::{Action, Condition, ConditionalWrite};
 use crate::causality::repetition::Repetition;
 use crate::causality::retired::MAX_UNWORN_ACTORS;
 use crate::causality::token_clock::TokenClock;

@@ -1,6 +1,6 @@
 //! Several writes of one key that take effect together.
 
-use super::request::{Action, Condition, ConditionalWrite};
+use super::{Action, Condition, ConditionalWrite};
 use crate::Expiry;
 use crate::bytes::Reader;
 

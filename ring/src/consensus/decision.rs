@@ -6,8 +6,8 @@ use coronet_probe::{Bug, seeded};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::action::{Stamp, Subject};
-use super::request::{Action, ConditionalWrite};
 use super::script::{ScriptAccess, ScriptCall};
+use super::{Action, ConditionalWrite};
 use crate::causality::repetition::{Repetition, knows_token, remember_tokens, toggle_binding};
 use crate::causality::reservation;
 use crate::causality::superseded::{RETRY_HORIZON_MICROS, TOKEN_AGE_MICROS};

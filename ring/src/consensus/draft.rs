@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use coronet_probe::{Bug, seeded};
 
 use super::batch::BatchStep;
-use super::request::{Action, Condition};
+use super::{Action, Condition};
 use crate::Expiry;
 use crate::data_types::{Mutation, MutationError, MutationOp, TypedValue};
 

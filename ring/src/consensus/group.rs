@@ -5,7 +5,7 @@
 
 use super::action::{Stamp, Subject};
 use super::decision::is_unhindered;
-use super::request::{Action, ConditionalWrite};
+use super::{Action, ConditionalWrite};
 use crate::causality::repetition::remember_tokens;
 use crate::data_types::Surroundings;
 use crate::rpc::operation::{Verdict, Write, Written};

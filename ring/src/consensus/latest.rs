@@ -9,7 +9,7 @@ use coronet_probe::{Bug, seeded};
 use super::action::Stamp;
 use super::decision::{Decision, decide_write};
 use super::group::{Group, decide_group};
-use super::request::{Action, ConditionalWrite};
+use super::{Action, ConditionalWrite};
 use crate::causality::object;
 use crate::rpc::operation::{Operation, Verdict, Write};
 use crate::rpc::register::Refusal;

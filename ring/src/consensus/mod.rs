@@ -47,8 +47,6 @@ mod maxima;
 mod promises;
 mod proposer;
 mod recent_keys;
-mod record;
-mod request;
 mod round;
 mod script;
 mod sequence;
@@ -60,13 +58,12 @@ mod votes;
 
 pub use ballots::Ballots;
 pub use batch::{Batch, BatchStep};
+pub use coronet_model::conditional::{Action, Condition, ConditionalWrite, RecordValue};
 pub use draft::{Draft, StepError};
 pub(crate) use handover::Handover;
 pub use promises::Promises;
 pub use proposer::Proposer;
 pub use proposer::{QUEUE_TIMEOUT, Succession, find_leader};
-pub use record::RecordValue;
-pub use request::{Action, Condition, ConditionalWrite};
 pub use round::World;
 pub use script::{
     Interpreter, ScriptAccess, ScriptCall, ScriptForm, ScriptInput, ScriptResult, ScriptRunner,

@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 
 use super::draft::Draft;
-use super::request::{Action, ConditionalWrite};
+use super::{Action, ConditionalWrite};
 use crate::bytes::{Reader, read_string, write_string};
 use crate::rpc::operation::Write;
 

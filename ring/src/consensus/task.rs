@@ -5,8 +5,8 @@ use std::sync::Arc;
 use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
-use super::request::{Action, Condition, ConditionalWrite};
 use super::sequence::{Decisions, MAX_ROUND_BYTES, decide_in_turn};
+use super::{Action, Condition, ConditionalWrite};
 use crate::quorum::AckSummary;
 use crate::rpc::operation::{Operation, Results, Terms, Verdict, Write};
 use crate::rpc::register::{Ballot, Register};

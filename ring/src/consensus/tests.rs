@@ -7,7 +7,6 @@ use super::*;
 use crate::causality::object::hash_head;
 use crate::causality::repetition::Repetition;
 use crate::causality::replacement::Base;
-use crate::causality::tests::{build_put, create_object};
 use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{Change, apply};
 use crate::coordinate::Effect;
@@ -17,6 +16,7 @@ use crate::rpc::operation::{Operation, PlainRules, Terms, Verdict, Write};
 use crate::rpc::register::{Content, Register};
 use crate::rpc::step::{Extent, Promise, Step, Wish};
 use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
+use crate::test_objects::{build_put, create_object};
 use crate::{Actor, Cycle, Dot, Hlc, NodeId};
 
 const BUSY: Effect =

@@ -21,9 +21,10 @@
 
 pub(crate) mod interleave;
 pub mod position;
-pub mod repeats;
 #[cfg(test)]
 mod tests;
+
+pub use coronet_model::feed::repeats;
 
 use crate::causality::hlc::Hlc;
 

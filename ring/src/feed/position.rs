@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use coronet_model::feed::{FeedOrigin, MAX_POSITION_BYTES};
 use coronet_probe::{Bug, seeded};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -24,22 +25,6 @@ const MAX_CYCLES_WITHOUT_COLLECTION: u64 = 3;
 /// Logs that may lack an unread write although they continue at the consumer's offset: a start on
 /// a recent copy of the disk looks like any restart.
 const MAX_UNNOTICED_RESTORES: u8 = 1;
-/// Longest encoded position; holds the offsets of 14,000 data cores.
-pub const MAX_POSITION_BYTES: usize = 256 << 10;
-
-/// Where a consumer without a position begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum FeedOrigin {
-    #[default]
-    Now = 0,
-    Oldest = 1,
-}
-
-impl FeedOrigin {
-    pub fn from_u8(number: u8) -> Option<Self> {
-        [FeedOrigin::Now, FeedOrigin::Oldest].get(usize::from(number)).copied()
-    }
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error(

@@ -2,13 +2,13 @@
 
 use super::position::{FeedCluster, FeedOrigin, FeedPosition, PositionError};
 use super::repeats::RepeatFilter;
-use crate::causality::tests::write_object;
 use crate::causality::update::Change;
 use crate::coordinate::Effect;
 use crate::coordinate::feed::{FeedCoordinator, FeedRequest};
 use crate::coordinate::outcome::{FeedPage, RequestOutcome};
 use crate::rpc::feed_log::{ChunkEnd, LogChunk, LogEntry, LogId, LogOffset, LogStart};
 use crate::rpc::{Call, CoordinationError, Reply};
+use crate::test_objects::write_object;
 use crate::{Actor, Cycle, Dot, Hlc, NodeId, ObjectRef};
 
 /// An object that covers those with lower times.

@@ -8,6 +8,7 @@ use crate::KeyspaceId;
 use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId};
 use crate::keyspace::{KeyspaceDefinition, KeyspaceError, MAX_KEYSPACES};
+use crate::placement::create_table;
 use crate::placement::table::{PlacedNode, PlacementTable};
 use crate::topology::{ClusterVersion, Topology};
 
@@ -358,7 +359,7 @@ impl Gossip {
             .map(|address| Some(by_address.get(address.as_str())?.to_placed_node()))
             .collect::<Option<_>>()?;
         let BootstrapConfig { partitions, max_replicas, .. } = self.bootstrap;
-        let table = PlacementTable::create(Epoch(1), partitions, max_replicas, nodes).ok()?;
+        let table = create_table(Epoch(1), partitions, max_replicas, nodes).ok()?;
         let first = Topology::bootstrap(table);
         let version = first.version();
         self.set_topology(first);

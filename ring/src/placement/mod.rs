@@ -1,14 +1,4 @@
-//! Placement: assigns keys to partitions, partitions to nodes, and partitions to the cores of a
-//! node.
-//!
-//! The top bits of a key's hash select one of 2^k partitions. The
-//! [`PlacementTable`](table::PlacementTable) lists the nodes of each partition explicitly, best
-//! first. A table that is *split* has a list for each [`subpartition`] instead; planning and
-//! reports then count each of these as a partition.
-//!
-//! A keyspace with N replicas uses the first N, its preference list, so keyspaces with
-//! different N share one placement table. Within a node each data core owns a contiguous range of
-//! partitions ([`partition`]).
+//! Plans the [placement](coronet_model::placement): which nodes replicate which partitions.
 //!
 //! [`rebalance`] derives the next placement table from the last one and the new set of nodes, first
 //! for N = 3, then for each larger N with the earlier replicas fixed:
@@ -23,17 +13,16 @@
 //! for N = 3 a node is at most one partition away from its quota; the same nodes and the same
 //! previous placement table give the same result on every node. [`report`] measures balance and
 //! movement, so that an operator can preview a change.
-//!
-//! Limits: 2^15 partitions or subpartitions, 4096 nodes, 16 replicas.
 
-mod codec;
 pub mod copysets;
 mod grouping;
 mod order;
-pub mod partition;
 mod plan;
 mod quota;
 pub mod rebalance;
 pub mod report;
-pub mod subpartition;
-pub mod table;
+
+pub use copysets::analyze_copysets;
+pub use coronet_model::placement::{partition, subpartition, table};
+pub use rebalance::{create_table, rebalance_table};
+pub use report::{count_moves, measure_balance};

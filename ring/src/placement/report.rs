@@ -55,76 +55,73 @@ pub struct Moves {
     pub givers: Vec<(NodeId, usize)>,
 }
 
-impl PlacementTable {
-    pub fn measure_balance(&self) -> Balance {
-        let max_replicas = usize::from(self.max_replicas);
-        let held = self.count_replicas(max_replicas);
-        let first = self.count_replicas(1);
-        let partitions = self.subpartition_count() as usize;
-        let quotas = compute_quotas(&self.nodes, partitions, max_replicas, &held);
-        let mut nodes = Vec::new();
-        for (at, node) in self.nodes.iter().enumerate() {
-            nodes.push(NodeShare {
-                id: node.id,
-                rack: node.rack.clone(),
-                weight: node.weight,
-                partitions: held[at],
-                quota: quotas.of_node[at],
-                first: first[at],
-            });
-        }
-        let mut balance = Balance {
-            max_quota_gap: nodes.iter().map(NodeShare::measure_quota_gap).max().unwrap_or(0),
-            nodes,
-            under_replicated: 0,
-            racks_shared: 0,
-            racks_violated: 0,
-        };
-        for subpartition in self.subpartitions() {
-            let mut racks: Vec<_> =
-                self.list(subpartition).map(|node| node.rack.as_str()).collect();
-            balance.under_replicated += usize::from(racks.len() < max_replicas);
-            racks.sort_unstable();
-            let largest = racks.chunk_by(|a, b| a == b).map(<[_]>::len).max().unwrap_or(0);
-            balance.racks_shared += usize::from(largest > 1);
-            balance.racks_violated += usize::from(largest > quotas.per_rack);
-        }
-        balance
+pub fn measure_balance(table: &PlacementTable) -> Balance {
+    let max_replicas = usize::from(table.max_replicas());
+    let held = count_replicas(table, max_replicas);
+    let first = count_replicas(table, 1);
+    let partitions = table.subpartition_count() as usize;
+    let quotas = compute_quotas(table.nodes(), partitions, max_replicas, &held);
+    let mut nodes = Vec::new();
+    for (at, node) in table.nodes().iter().enumerate() {
+        nodes.push(NodeShare {
+            id: node.id,
+            rack: node.rack.clone(),
+            weight: node.weight,
+            partitions: held[at],
+            quota: quotas.of_node[at],
+            first: first[at],
+        });
     }
+    let mut balance = Balance {
+        max_quota_gap: nodes.iter().map(NodeShare::measure_quota_gap).max().unwrap_or(0),
+        nodes,
+        under_replicated: 0,
+        racks_shared: 0,
+        racks_violated: 0,
+    };
+    for subpartition in table.subpartitions() {
+        let mut racks: Vec<_> = table.list(subpartition).map(|node| node.rack.as_str()).collect();
+        balance.under_replicated += usize::from(racks.len() < max_replicas);
+        racks.sort_unstable();
+        let largest = racks.chunk_by(|a, b| a == b).map(<[_]>::len).max().unwrap_or(0);
+        balance.racks_shared += usize::from(largest > 1);
+        balance.racks_violated += usize::from(largest > quotas.per_rack);
+    }
+    balance
+}
 
-    /// Replicas per node in a keyspace with N = `n`, in the order of [`Self::nodes`].
-    fn count_replicas(&self, n: usize) -> Vec<usize> {
-        let mut counts = vec![0; self.nodes.len()];
-        for preference_list in self.slots.chunks(usize::from(self.max_replicas)) {
-            for slot in &preference_list[..n] {
-                if let Some(count) = counts.get_mut(usize::from(*slot)) {
-                    *count += 1;
-                }
+/// Replicas per node in a keyspace with N = `n`, in the order of [`PlacementTable::nodes`].
+fn count_replicas(table: &PlacementTable, n: usize) -> Vec<usize> {
+    let mut counts = vec![0; table.nodes().len()];
+    for preference_list in table.slots().chunks(usize::from(table.max_replicas())) {
+        for slot in &preference_list[..n] {
+            if let Some(count) = counts.get_mut(usize::from(*slot)) {
+                *count += 1;
             }
         }
-        counts
     }
+    counts
+}
 
-    /// `next` must have the partitions of this placement table, and at least as many splits.
-    pub fn count_moves_to(&self, next: &PlacementTable) -> Moves {
-        let mut moves = Moves::default();
-        let mut received = BTreeMap::<NodeId, usize>::new();
-        let mut given = BTreeMap::<NodeId, usize>::new();
-        for subpartition in next.subpartitions() {
-            let old = self.preference_list(subpartition, self.max_replicas);
-            let new = next.preference_list(subpartition, next.max_replicas);
-            moves.replicas += new.len();
-            moves.first_moved += usize::from(old.first() != new.first());
-            for id in new.iter().filter(|id| !old.contains(id)) {
-                moves.moved += 1;
-                *received.entry(*id).or_default() += 1;
-            }
-            for id in old.iter().filter(|id| !new.contains(id)) {
-                *given.entry(*id).or_default() += 1;
-            }
+/// `next` must have the partitions of `table`, and at least as many splits.
+pub fn count_moves(table: &PlacementTable, next: &PlacementTable) -> Moves {
+    let mut moves = Moves::default();
+    let mut received = BTreeMap::<NodeId, usize>::new();
+    let mut given = BTreeMap::<NodeId, usize>::new();
+    for subpartition in next.subpartitions() {
+        let old = table.preference_list(subpartition, table.max_replicas());
+        let new = next.preference_list(subpartition, next.max_replicas());
+        moves.replicas += new.len();
+        moves.first_moved += usize::from(old.first() != new.first());
+        for id in new.iter().filter(|id| !old.contains(id)) {
+            moves.moved += 1;
+            *received.entry(*id).or_default() += 1;
         }
-        moves.receivers = received.into_iter().collect();
-        moves.givers = given.into_iter().collect();
-        moves
+        for id in old.iter().filter(|id| !new.contains(id)) {
+            *given.entry(*id).or_default() += 1;
+        }
     }
+    moves.receivers = received.into_iter().collect();
+    moves.givers = given.into_iter().collect();
+    moves
 }

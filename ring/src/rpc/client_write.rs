@@ -3,20 +3,12 @@
 //! The coordinator passes contexts and tokens on without decoding them. The issuing replica
 //! validates them, because a forged context could make it drop siblings.
 
+pub use coronet_model::options::Durability;
+
 use crate::causality::repetition::Repetition;
 use crate::causality::update::WriteKind;
 use crate::quorum::{QuorumMode, QuorumSize};
 use crate::{Expiry, Micros, Token};
-
-/// When a replica acknowledges a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub enum Durability {
-    /// After the WAL is synced.
-    #[default]
-    Durable,
-    /// Before the next periodic sync; a power loss can erase the write.
-    Buffered,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClientWrite {

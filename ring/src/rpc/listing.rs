@@ -1,9 +1,11 @@
 //! The pages of keys that replicas list: for clients, and for anti-entropy.
 
+pub use coronet_model::hash::hash_object;
+
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use crate::{PartitionId, key_hash};
+use crate::PartitionId;
 
 /// The `limit` of a [listing](crate::rpc::Call::List).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,9 +120,4 @@ impl LeafKeysPage {
     pub fn object_bytes(&self) -> usize {
         self.objects.iter().map(|sent| sent.object.len()).sum()
     }
-}
-
-/// Digest of an encoded object. Copies that have seen the same writes have the same bytes.
-pub fn hash_object(object: &[u8]) -> u64 {
-    key_hash(object)
 }

@@ -9,8 +9,6 @@ use super::message::ClockResponse;
 use crate::Micros;
 use crate::ids::NodeId;
 
-/// A clock that is further from the cluster time is reported as wrong.
-pub const MAX_OFFSET_MICROS: u64 = 2_000_000;
 /// Clocks within this distance agree; a larger change is a step.
 const MAX_AGREEING_MICROS: u64 = 1_000_000;
 /// A shorter step is ignored, because values that it expires would be deleted for good.

@@ -20,5 +20,6 @@ mod message;
 #[cfg(test)]
 mod tests;
 
-pub use clock::{ClusterClock, MAX_OFFSET_MICROS, TimeBase};
+pub use clock::{ClusterClock, TimeBase};
+pub use coronet_model::causality::hlc::MAX_OFFSET_MICROS;
 pub use message::{ClockMessage, ClockResponse};

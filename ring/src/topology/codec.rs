@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coronet_model::topology::TopologyChange;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -292,6 +293,14 @@ fn read_filled(reader: &mut Reader<'_>) -> Option<BTreeMap<NodeId, BTreeSet<Subp
         filled.insert(node, read_partitions(reader)?);
     }
     Some(filled)
+}
+
+impl TopologyChange for Command {
+    fn encode_change(&self) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        self.encode(&mut encoded);
+        encoded
+    }
 }
 
 impl Command {

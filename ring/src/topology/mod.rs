@@ -30,10 +30,9 @@ mod detach;
 pub mod document;
 pub mod log;
 pub mod spread;
-mod version;
 
+pub use coronet_model::topology::{ClusterVersion, VersionRaise};
 pub use document::{
     Change, Command, CommandError, Stage, StaleMark, StaleNode, StaleStep, Topology,
     is_foreign_origin,
 };
-pub use version::{ClusterVersion, VersionRaise};

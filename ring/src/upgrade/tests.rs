@@ -1,6 +1,7 @@
 use super::*;
 use crate::gossip::message::Message;
 use crate::keyspace::ReplicaCounts;
+use crate::placement::create_table;
 use crate::topology::{ClusterVersion, Command, StaleStep, VersionRaise};
 use crate::{Cycle, Epoch, NodeId, PlacedNode, PlacementTable, Topology};
 
@@ -19,7 +20,7 @@ fn announce_previous_release() -> Announcement {
 
 fn build_table(epoch: u64, nodes: u128) -> PlacementTable {
     let nodes = (1..=nodes).map(|id| PlacedNode { id: NodeId(id), rack: "a".into(), weight: 1 });
-    PlacementTable::create(Epoch(epoch), 16, 2, nodes.collect()).unwrap()
+    create_table(Epoch(epoch), 16, 2, nodes.collect()).unwrap()
 }
 
 fn announce(stored: Option<ClusterVersion>) -> Announcement {

@@ -12,6 +12,7 @@ use coronet_ring::gossip::message::{Body, ClusterFingerprint, Delta, Digest, Mes
 use coronet_ring::gossip::snapshot::SnapshotError;
 use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
 use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition, KeyspaceError, MAX_KEYSPACES};
+use coronet_ring::placement::rebalance_table;
 use coronet_ring::{Conflicts, Epoch, Incarnation, KeyspaceId, NodeId, PlacementTable, Topology};
 use proptest::prelude::*;
 
@@ -181,7 +182,7 @@ fn newer_placement_table_replaces_the_first_one() {
     let ids: Vec<_> = table.nodes().iter().map(|node| node.id.0).collect();
     assert_eq!(table.epoch(), Epoch(1));
     assert_eq!(ids, vec![1, 2, 3]);
-    let next = table.rebalance(Epoch(2), table.nodes()[..2].to_vec()).unwrap();
+    let next = rebalance_table(&table, Epoch(2), table.nodes()[..2].to_vec()).unwrap();
     assert!(cluster.nodes[0].adopt_topology(Topology::first(next.clone())));
     assert!(!cluster.nodes[0].adopt_topology(Topology::first(table)));
     cluster.await_convergence(10);
@@ -255,7 +256,7 @@ fn two_topologies_of_one_version_are_a_conflict() {
     cluster.await_convergence(10);
     let table = cluster.nodes[0].table().unwrap().clone();
     for (node, keep) in [(0, 0..2), (1, 1..3)] {
-        let next = table.rebalance(Epoch(2), table.nodes()[keep].to_vec()).unwrap();
+        let next = rebalance_table(&table, Epoch(2), table.nodes()[keep].to_vec()).unwrap();
         cluster.nodes[node].adopt_topology(Topology::first(next));
     }
     (0..5).for_each(|_| cluster.run_round());

@@ -1,5 +1,7 @@
 //! Restarts from snapshots.
 
+use coronet_ring::placement::rebalance_table;
+
 use super::*;
 
 #[test]
@@ -11,7 +13,7 @@ fn whole_cluster_restarts_from_its_snapshots() {
         .define_keyspace(KeyspaceDefinition { dropped: true, ..build_keyspace("gone") })
         .unwrap();
     let table = cluster.nodes[0].table().unwrap().clone();
-    let next = table.rebalance(Epoch(7), table.nodes()[..2].to_vec()).unwrap();
+    let next = rebalance_table(&table, Epoch(7), table.nodes()[..2].to_vec()).unwrap();
     cluster.nodes[0].adopt_topology(Topology::first(next));
     cluster.await_convergence(10);
     for (n, running) in cluster.nodes.iter_mut().enumerate() {
@@ -77,7 +79,8 @@ fn cluster_version_causes_no_conflict_and_outlasts_a_topology_without_it() {
     let mut unraised = node.clone();
     assert!(node.adopt_cluster_version(version));
     let next = Topology::first(
-        node.table().unwrap().rebalance(Epoch(7), node.table().unwrap().nodes().to_vec()).unwrap(),
+        rebalance_table(node.table().unwrap(), Epoch(7), node.table().unwrap().nodes().to_vec())
+            .unwrap(),
     );
     assert!(node.adopt_topology(next.clone()) && unraised.adopt_topology(next));
     assert_eq!(node.topology().unwrap().cluster_version(), version);

@@ -9,9 +9,10 @@ mod recovery;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+use coronet_ring::placement::{create_table, rebalance_table};
 use coronet_ring::topology::Command;
 use coronet_ring::topology::log::{Output, TopologyLog};
-use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable, Topology};
+use coronet_ring::{Epoch, NodeId, PlacedNode, Topology};
 
 use crate::rng::Rng;
 
@@ -56,7 +57,7 @@ impl World {
         let mut rng = Rng(seed);
         let initial_nodes = [1, 1, 2, 3, 3, 5, 6][rng.draw_below(7)];
         let nodes: Vec<_> = (1..=initial_nodes).map(|id| to_placed_node(NodeId(id))).collect();
-        let first = Topology::first(PlacementTable::create(Epoch(1), 4, 3, nodes).unwrap());
+        let first = Topology::first(create_table(Epoch(1), 4, 3, nodes).unwrap());
         let mut world = World {
             rng,
             now: 0,
@@ -249,7 +250,7 @@ impl World {
         }
         let epoch = Epoch(known.table().epoch().0 + 1);
         let nodes = members.into_iter().map(to_placed_node).collect();
-        let target = known.table().rebalance(epoch, nodes).unwrap();
+        let target = rebalance_table(known.table(), epoch, nodes).unwrap();
         Command::Begin { target, lost: self.lost.clone(), counts: [].into() }
     }
 
@@ -400,7 +401,8 @@ fn removal_waits_until_the_other_voters_are_a_majority() {
     }
     fn take_out(known: &Topology, id: NodeId, lost: BTreeSet<NodeId>) -> Command {
         let nodes = known.table().nodes().iter().filter(|node| node.id != id).cloned().collect();
-        let target = known.table().rebalance(Epoch(known.table().epoch().0 + 1), nodes).unwrap();
+        let target =
+            rebalance_table(known.table(), Epoch(known.table().epoch().0 + 1), nodes).unwrap();
         Command::Begin { target, lost, counts: [].into() }
     }
     let mut world = DEFAULT_SEEDS.map(World::new).find(|world| world.nodes.len() == 3).unwrap();

@@ -1,5 +1,6 @@
 //! Logs that are lost or put back, and a new log after the loss of a majority.
 
+use coronet_ring::placement::rebalance_table;
 use coronet_ring::topology::ClusterVersion;
 use coronet_ring::topology::log::RefoundError;
 use coronet_ring::upgrade::{Release, Upgrade};
@@ -42,7 +43,7 @@ fn log(world: &mut World, id: NodeId) -> &mut TopologyLog {
 
 fn propose_departure(world: &mut World, leader: NodeId, is_followed_by_cancel: bool) {
     let known = world.first.clone();
-    let target = known.table().rebalance(Epoch(2), vec![to_placed_node(leader)]).unwrap();
+    let target = rebalance_table(known.table(), Epoch(2), vec![to_placed_node(leader)]).unwrap();
     let begin = Command::Begin { target, lost: [].into(), counts: [].into() };
     let output = log(world, leader).propose(&begin, &known).unwrap();
     world.nodes.get_mut(&leader).unwrap().outputs.push_back(output);

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use coronet_net::text::format_count;
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::quorum::QuorumMode;
 use coronet_ring::{NodeId, key_hash};
+use coronet_text::format_count;
 use toml::Value;
 
 use super::{Config, ConfigError, PeerAddress};

@@ -46,7 +46,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use coronet_net::text::{explain_syntax_error, find_line_number, read_text};
+use coronet_net::text_file::{explain_syntax_error, find_line_number, read_text};
 
 use crate::node::BlindWrites;
 use variables::apply_variables;

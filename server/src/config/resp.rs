@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use coronet_net::front_end::Transactions;
-use coronet_net::front_end::view::{Endpoint, Figures, NodeView};
+use coronet_front_end::Transactions;
+use coronet_front_end::view::{Endpoint, Figures, NodeView};
 use coronet_ring::NodeId;
 use coronet_ring::rpc::RespAddress;
 use toml::Value;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
-use coronet_net::text::format_bytes;
+use coronet_text::format_bytes;
 use toml::Value;
 
 use super::setting::Setting;

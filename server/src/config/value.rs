@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use coronet_net::text::{parse_duration, parse_size};
+use coronet_text::{parse_duration, parse_size};
 use toml::Value;
 
 use crate::node::MAX_CONTROL_CORES;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_net::ParseOutcome;
-use coronet_net::peer::{Frame, FrameKind};
+use coronet_peer::{Frame, FrameKind};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 

@@ -42,7 +42,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use coronet_net::front_end::FrontEndProtocol;
+use coronet_front_end::FrontEndProtocol;
 use rustix::fs::Mode;
 use rustix::process::umask;
 

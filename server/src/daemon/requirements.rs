@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use coronet_net::front_end::FrontEndProtocol;
+use coronet_front_end::FrontEndProtocol;
 
 use crate::config::memory::read_memory_limit;
 use crate::config::{Config, ConfigError, Resources};

@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use coronet_front_end::FrontEndProtocol;
+use coronet_front_end::script::ScriptCache;
+use coronet_front_end::view::NodeView;
 use coronet_lsm::env::Env;
 use coronet_lsm::stats::LEVELS;
 use coronet_lsm::{Codec, CompactionPolicy, Options};
-use coronet_net::front_end::FrontEndProtocol;
-use coronet_net::front_end::script::ScriptCache;
-use coronet_net::front_end::view::NodeView;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
-use coronet_net::text::format_count;
 use coronet_ring::PartitionMap;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
+use coronet_text::format_count;
 use sd_notify::NotifyState;
 use signal_hook::iterator::Signals;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use coronet_front_end::FrontEndProtocol;
 use coronet_lsm::env::Env;
-use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::report::MachineStatus;
 use coronet_ring::CoreId;
 use coronet_ring::upgrade::Release;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coronet_net::front_end::Transactions;
+use coronet_front_end::Transactions;
 use coronet_ring::quorum::QuorumMode;
 use coronet_ring::rpc::Durability;
 

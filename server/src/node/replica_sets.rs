@@ -396,6 +396,7 @@ fn find_rack_number(table: &PlacementTable, node: NodeId) -> u16 {
 
 #[cfg(test)]
 mod tests {
+    use coronet_ring::placement::create_table;
     use coronet_ring::{KeyspaceId, PlacedNode};
 
     use super::*;
@@ -403,7 +404,7 @@ mod tests {
     #[test]
     fn cached_sets_follow_latencies_and_reachability() {
         let place = |id| PlacedNode { id: NodeId(id), rack: id.to_string(), weight: 1 };
-        let table = PlacementTable::create(Epoch(1), 64, 3, (0..5).map(place).collect()).unwrap();
+        let table = create_table(Epoch(1), 64, 3, (0..5).map(place).collect()).unwrap();
         let topology = Arc::new(Topology::first(table));
         let replication = Replication::new(KeyspaceId::DEFAULT, 3);
         let mut cached = ReplicaSets::new(NodeId(0));

@@ -4,8 +4,8 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use coronet_net::Quorum;
-use coronet_net::text::KeyExcerpt;
 use coronet_ring::{KeyspaceId, key_hash};
+use coronet_text::KeyExcerpt;
 
 use super::overload::load_shedding::QueuePosition;
 

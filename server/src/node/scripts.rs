@@ -8,9 +8,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use coronet_front_end::describe_error;
+use coronet_front_end::script::{ScriptHost, describe_script_refusal};
 use coronet_net::ErrorCode;
-use coronet_net::front_end::describe_error;
-use coronet_net::front_end::script::{ScriptHost, describe_script_refusal};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::{
     Interpreter, ScriptAccess, ScriptCall, ScriptForm, ScriptInput, ScriptResult, ScriptRunner,

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use coronet_net::text::{escape_controls, format_count};
+use coronet_text::{escape_controls, format_count};
 
 use super::log_file::LogFile;
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use coronet_net::front_end::FrontEndProtocol;
+use coronet_front_end::FrontEndProtocol;
 
 use super::env::RtEnv;
 use crate::node::access::ClientOrigin;

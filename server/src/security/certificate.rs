@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use coronet_net::client::tls::{TlsFileError, read_certificates};
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::AttributeTypeAndValue;

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use coronet_net::text::{explain_syntax_error, find_line_number, read_text};
+use coronet_net::text_file::{explain_syntax_error, find_line_number, read_text};
 use toml::de::{DeTable, DeValue};
 use toml::{Spanned, Table};
 

@@ -9,6 +9,7 @@ use coronet_net::client::blocking::Client;
 use coronet_net::client::{self, RequestOptions};
 use coronet_net::{Quorum, QuorumMode};
 use coronet_ring::gossip::snapshot;
+use coronet_ring::placement::rebalance_table;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, KeyspaceId, NodeId, PartitionMap, PlacedNode, Replication, Topology};
 use tempfile::TempDir;
@@ -82,7 +83,7 @@ impl Nodes {
         let (topology, mut nodes) = self.fetch_view();
         nodes.retain(|node| Some(node.id) != leaving);
         let epoch = Epoch(topology.table().epoch().0 + 1);
-        let target = topology.table().rebalance(epoch, nodes).unwrap();
+        let target = rebalance_table(topology.table(), epoch, nodes).unwrap();
         let begin = Command::Begin { target, lost: BTreeSet::new(), counts: [].into() };
         let contact = self.running.last().unwrap();
         // An election may outlast the 8 s for which a node waits for the change to begin.

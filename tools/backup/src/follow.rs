@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError, FeedStart, Watch};
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 use futures_util::future::try_join_all;
 
 use super::catalog::Catalog;

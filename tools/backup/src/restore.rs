@@ -2,8 +2,8 @@
 
 use std::cell::{Cell, OnceCell};
 
-use coronet_net::text::escape_bytes;
 use coronet_ring::{ObjectRef, select_visible};
+use coronet_text::escape_bytes;
 use futures_util::future::try_join;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use serde::Serialize;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use coronet_net::text::parse_time;
+use coronet_text::parse_time;
 use futures_util::{TryStreamExt, stream};
 use md5::{Digest, Md5};
 use object_store::aws::AmazonS3;

@@ -1,7 +1,7 @@
 //! Why a step of the relay has failed, and how often that is logged.
 
 use coronet_net::client::ClientError;
-use coronet_net::text::escape_bytes;
+use coronet_text::escape_bytes;
 use std::cell::Cell;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use coronet_net::codec::ClusterRequest;
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_ring::region::message::{KeyPage, RelayRequest, WrittenKey};
 use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};

@@ -142,15 +142,15 @@ impl RegionView {
 
 #[cfg(test)]
 mod tests {
+    use coronet_ring::placement::create_table;
     use coronet_ring::topology::Command;
-    use coronet_ring::{Epoch, PlacedNode, PlacementTable};
+    use coronet_ring::{Epoch, PlacedNode};
 
     use super::*;
 
     fn build_view(node: u128, cycle: u64, command: Option<RegionCommand>) -> RegionView {
         let nodes = vec![PlacedNode { id: NodeId(node), rack: "a".into(), weight: 1 }];
-        let mut topology =
-            Topology::bootstrap(PlacementTable::create(Epoch(1), 4, 1, nodes).unwrap());
+        let mut topology = Topology::bootstrap(create_table(Epoch(1), 4, 1, nodes).unwrap());
         if let Some(command) = command {
             topology = topology.apply(&Command::Region(command)).unwrap();
         }

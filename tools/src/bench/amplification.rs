@@ -4,8 +4,8 @@ use std::fmt::{self, Write};
 use std::time::{Duration, Instant};
 
 use coronet_net::report::WriteAmplification;
-use coronet_net::text::format_duration;
 use coronet_server::node::amplification::Usage;
+use coronet_text::format_duration;
 use serde::{Deserialize, Serialize};
 
 use super::driver::Op;

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::{Read, Write};
 use std::time::Duration;
 
-use coronet_net::client::tls::TLS_ALERT;
+use coronet_net::TLS_ALERT;
 use coronet_net::codec::{
     ConditionalReply, CredentialsBuf, Cursor, DeleteBody, GetReply, Hello, HelloReply, ListBody,
     ListPage, PutBody, Request, StatsReply, TopologyReply,

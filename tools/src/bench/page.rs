@@ -4,7 +4,7 @@ mod amplification;
 
 use std::collections::BTreeSet;
 
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 
 use super::compare::{Comparison, list_distinct_quorums};
 use super::driver::Op;

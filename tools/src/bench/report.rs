@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 use serde::{Deserialize, Serialize};
 
 use super::amplification::Amplification;

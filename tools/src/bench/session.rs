@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use coronet_net::client::ClientError;
-use coronet_net::text::format_duration;
+use coronet_text::format_duration;
 
 use super::amplification::{Amplification, Meter};
 use super::args::RunArgs;

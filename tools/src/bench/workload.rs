@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use anstream::eprintln;
-use coronet_net::text::{decode_text, format_bytes, format_millis_setting, parse_lifetime};
+use coronet_net::text_file::decode_text;
+use coronet_text::{format_bytes, format_millis_setting, parse_lifetime};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};

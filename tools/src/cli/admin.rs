@@ -8,7 +8,7 @@ use anstream::{eprint, eprintln};
 use clap::Args;
 use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};
-use coronet_net::text::format_bytes;
+use coronet_text::format_bytes;
 
 use super::{print, print_json};
 use crate::common::args::parse_size;

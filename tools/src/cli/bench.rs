@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use coronet_net::text::read_text;
+use coronet_net::text_file::read_text;
 
 use super::confirm::{confirm_replacement, require_consent};
 use super::{print, print_json, start_runtime};

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use coronet_net::client::Client;
 use coronet_net::codec::AdminRequest;
-use coronet_net::text::{format_bytes, format_count};
+use coronet_text::{format_bytes, format_count};
 
 use super::admin::{print_reply, send_admin_request};
 use super::{print, print_json};

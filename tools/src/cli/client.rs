@@ -5,7 +5,7 @@ use std::time::Duration;
 use anstream::eprintln;
 use coronet_net::ReplyFlags;
 use coronet_net::client::{Client, ClientBuilder, ReplyInfo, RequestOptions};
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 
 use super::options::{ReadArgs, WriteArgs};
 use crate::bench::histogram::format_micros;

@@ -6,9 +6,10 @@ use anstream::eprintln;
 use coronet_net::client::{Client, Topology};
 use coronet_net::codec::TopologyNode;
 use coronet_net::report::{ClockStatus, VoterStatus};
-use coronet_net::text::format_count;
+use coronet_ring::placement::measure_balance;
 use coronet_ring::placement::report::{Balance, NodeShare};
 use coronet_ring::{NodeId, PartitionMap};
+use coronet_text::format_count;
 use serde::Serialize;
 
 use super::clocks::{format_clocks, is_time_disputed};
@@ -335,7 +336,7 @@ pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliErr
     };
     let configured = fetch_configured_replicas(client, &topology).await;
     let n = configured.max(topology.replicas);
-    let balance = table.limited_to(n).measure_balance();
+    let balance = measure_balance(&table.limited_to(n));
     let plan = RingPlan::from_args(&topology, table, n, args)?;
     let key = args.key.as_ref().map(|key| parse_key(key, args.escaped)).transpose()?;
     let key = key.map(|key| locate_key(&topology, &key));
@@ -470,7 +471,8 @@ fn format_key(key: &KeyJson) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use coronet_ring::{Epoch, PlacedNode, PlacementTable};
+    use coronet_ring::placement::create_table;
+    use coronet_ring::{Epoch, PlacedNode};
 
     pub fn build_topology() -> Topology {
         let node = |id: u128| TopologyNode {
@@ -483,7 +485,7 @@ pub(super) mod tests {
         let nodes: Vec<_> = (1..=3).map(node).collect();
         let placed =
             nodes.iter().map(|node| PlacedNode { id: node.id, rack: node.rack.clone(), weight: 1 });
-        let table = PlacementTable::create(Epoch(7), 64, 2, placed.collect()).unwrap();
+        let table = create_table(Epoch(7), 64, 2, placed.collect()).unwrap();
         Topology { replicas: 2, nodes, table: Some(table), missing: Vec::new() }
     }
 
@@ -521,7 +523,7 @@ pub(super) mod tests {
     #[test]
     fn ring_shows_a_bar_per_node_and_the_replicas_of_a_key() {
         let topology = build_topology();
-        let balance = topology.table.as_ref().unwrap().measure_balance();
+        let balance = measure_balance(topology.table.as_ref().unwrap());
         let text = format_ring(&topology, 64, &balance, &Health::default());
         let bars: Vec<_> = text.lines().filter(|line| line.contains("###")).collect();
         assert_eq!(bars.len(), 3, "{text}");

@@ -7,7 +7,7 @@ use anstream::{eprint, eprintln};
 use clap::Args;
 use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};
-use coronet_net::text::format_bytes;
+use coronet_text::format_bytes;
 use serde::Serialize;
 
 use super::{print, print_json};

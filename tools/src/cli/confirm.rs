@@ -5,7 +5,7 @@ use std::io::{BufRead, IsTerminal, stderr, stdin};
 use anstream::eprintln;
 use coronet_net::ErrorCode;
 use coronet_net::client::ClientError;
-use coronet_net::text::escape_bytes;
+use coronet_text::escape_bytes;
 
 use crate::common::exit::CliError;
 

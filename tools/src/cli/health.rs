@@ -70,7 +70,8 @@ fn is_alive(topology: &Topology, id: NodeId) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use coronet_ring::{Epoch, PlacedNode, PlacementTable};
+    use coronet_ring::placement::create_table;
+    use coronet_ring::{Epoch, PlacedNode};
 
     use super::*;
     use crate::cli::cluster::tests::build_topology;
@@ -117,7 +118,7 @@ mod tests {
                 rack: node.rack.clone(),
                 weight: 1,
             });
-            Some(PlacementTable::create(Epoch(8), 64, 3, placed.collect()).unwrap())
+            Some(create_table(Epoch(8), 64, 3, placed.collect()).unwrap())
         };
         let degraded = measure_health(&mut topology, [true, true, false]);
         assert_eq!(degraded, Health { degraded: 64, ..Health::default() });

@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
-use coronet_net::text::decode_percent;
+use coronet_text::decode_percent;
 
 use crate::common::exit::CliError;
 

@@ -2,8 +2,8 @@
 
 use coronet_lsm::CompactionPolicy;
 use coronet_net::codec::KeyspaceInfo;
-use coronet_net::text::parse_size;
 use coronet_server::node::normalize_policy;
+use coronet_text::parse_size;
 
 /// An empty value restores the default of its setting.
 pub(super) fn list_losses(settings: &[(&str, &str)], old: &KeyspaceInfo) -> Vec<String> {

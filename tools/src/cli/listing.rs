@@ -3,7 +3,7 @@
 use anstream::eprintln;
 use coronet_net::client::{Client, ListOptions, ListedKey, Position};
 use coronet_net::codec::Cursor;
-use coronet_net::text::{format_count, has_controls};
+use coronet_text::{format_count, has_controls};
 use serde::Serialize;
 
 use super::key::{escape_key, parse_key};

@@ -58,7 +58,7 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use clap::ArgMatches;
-use coronet_net::text::escape_controls;
+use coronet_text::escape_controls;
 use rustix::fs::Mode;
 use rustix::process::umask;
 use serde::Serialize;

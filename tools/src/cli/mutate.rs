@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use coronet_net::Mutation;
 use coronet_net::client::Client;
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 
 use super::client::print_reply_info;
 use super::key::KeyArg;

@@ -265,8 +265,7 @@ impl Command {
 }
 
 pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
-    let ttl =
-        coronet_net::text::parse_lifetime(text).or((text == "never").then_some(Duration::MAX));
+    let ttl = coronet_text::parse_lifetime(text).or((text == "never").then_some(Duration::MAX));
     ttl.filter(|ttl| !ttl.is_zero())
         .ok_or("not a time above 0: write seconds or never, or add a unit as in 30s, 5min or 2h")
 }

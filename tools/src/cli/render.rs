@@ -3,8 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use coronet_net::client::Sibling;
-use coronet_net::text::escape_controls;
-use coronet_net::typed_json::TypedJson;
+use coronet_text::TypedJson;
+use coronet_text::escape_controls;
 use serde::Serialize;
 
 pub use crate::common::json_bytes::JsonBytes;

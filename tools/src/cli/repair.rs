@@ -8,7 +8,7 @@ use clap::Args;
 use coronet_net::ErrorCode;
 use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};
-use coronet_net::text::{format_bytes, format_count};
+use coronet_text::{format_bytes, format_count};
 use serde::Serialize;
 
 use super::client::connect_pinned;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use coronet_net::client::Topology;
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 use serde::Serialize;
 
 use super::client::connect_pinned;

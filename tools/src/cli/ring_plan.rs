@@ -3,9 +3,10 @@
 use std::fmt::Write as _;
 
 use coronet_net::client::Topology;
-use coronet_net::text::format_count;
 use coronet_ring::placement::report::{Balance, Moves};
+use coronet_ring::placement::{count_moves, measure_balance, rebalance_table};
 use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable, key_hash};
+use coronet_text::format_count;
 use serde::Serialize;
 
 use super::options::RingArgs;
@@ -74,15 +75,15 @@ impl RingPlan {
             rack: (*rack).clone(),
             weight: 1,
         }));
-        let next = table.rebalance(Epoch(table.epoch().0 + 1), nodes);
+        let next = rebalance_table(table, Epoch(table.epoch().0 + 1), nodes);
         let next = next.map_err(|error| usage(error.to_string()))?.limited_to(n);
         let name = |id: NodeId| match new_nodes.iter().position(|(new_node, _)| *new_node == id) {
             Some(at) => format!("new node {} on {}", at + 1, new_nodes[at].1),
             None => topology.node(id).map_or_else(|| id.to_string(), |node| node.address.clone()),
         };
         Ok(Some(RingPlan::new(
-            table.limited_to(n).count_moves_to(&next),
-            &next.measure_balance(),
+            count_moves(&table.limited_to(n), &next),
+            &measure_balance(&next),
             name,
         )))
     }

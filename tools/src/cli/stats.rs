@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use coronet_net::client::Client;
 use coronet_net::codec::StatsReply;
-use coronet_net::text::format_count;
 use coronet_ring::KeyspaceId;
+use coronet_text::format_count;
 
 use super::options::StatsArgs;
 use super::{print, print_json};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use coronet_net::client::Client;
 use coronet_net::report::{HEALTHY, NodeStatus, shorten_id};
-use coronet_net::text::{escape_controls, format_bytes, format_count};
+use coronet_text::{escape_controls, format_bytes, format_count};
 use unicode_width::UnicodeWidthStr;
 
 use super::{print, print_json, print_raw};

@@ -106,18 +106,18 @@ impl Releases {
 
 #[cfg(test)]
 mod tests {
-    use coronet_ring::upgrade::{Release, Upgrade};
+    use coronet_ring::upgrade::Release;
 
     use super::*;
     use crate::cli::cluster::tests::build_topology;
 
     /// `nodes`: the supported and the pledged version of each.
     fn format_line(current: u8, nodes: &[(u8, u8)]) -> String {
-        let nodes = (1..).zip(nodes).map(|(id, versions)| {
-            let mut node =
-                NodeRelease::new(NodeId(id), Upgrade::new(NodeId(id), Release::this(), None).own());
-            (node.supported_version, node.pledged_version) = *versions;
-            node
+        let nodes = (1..).zip(nodes).map(|(id, versions)| NodeRelease {
+            node: NodeId(id).to_string(),
+            release: Release::this().name,
+            supported_version: versions.0,
+            pledged_version: versions.1,
         });
         let versions = VersionStatus::new(ClusterVersion(current), nodes.collect());
         Releases(Some(versions)).format_text(&build_topology())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use coronet_net::codec::MAX_CREDENTIAL_BYTES;
-use coronet_net::text::read_lines;
+use coronet_net::text_file::read_lines;
 use coronet_server::node::access::{Grant, Password, User, Users};
 use coronet_server::security::password::hash_password;
 use coronet_server::security::users_file::{

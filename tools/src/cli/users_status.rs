@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use coronet_net::client::Topology;
 use coronet_net::codec::TopologyNode;
 use coronet_net::report::{Concern, PasswordUse};
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 use serde::Serialize;
 
 use super::node_reports::NodeReport;

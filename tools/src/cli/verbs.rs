@@ -6,8 +6,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use anstream::eprintln;
 use coronet_net::client::{Client, Condition, ConditionalResult, GetResponse, PutResponse};
-use coronet_net::typed_json::TypedJson;
 use coronet_ring::CoreId;
+use coronet_text::TypedJson;
 use serde::Serialize;
 
 use super::client::print_reply_info;

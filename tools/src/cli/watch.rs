@@ -8,7 +8,8 @@ use std::time::Duration;
 use anstream::eprintln;
 use coronet_net::ErrorCode;
 use coronet_net::client::{Change, ChangeBatch, Client, FeedStart, Watch};
-use coronet_net::text::{escape_bytes, read_text};
+use coronet_net::text_file::read_text;
+use coronet_text::escape_bytes;
 use serde::Serialize;
 
 use super::key::{escape_key, parse_key};

@@ -116,7 +116,7 @@ pub fn parse_location(text: &str) -> Result<String, String> {
 }
 
 pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
-    let bytes = coronet_net::text::parse_size(text);
+    let bytes = coronet_text::parse_size(text);
     let bytes = bytes.ok_or("use a whole number of bytes, or with a unit as in 64KiB or 1.5GB")?;
     T::try_from(bytes).map_err(|_| {
         format!("{bytes} bytes do not fit into {} bits: use a smaller size", 8 * size_of::<T>())
@@ -126,12 +126,12 @@ pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
 const DURATION_ADVICE: &str = "write a number with a unit, as in 500ms, 30s, 5min or 2h";
 
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    coronet_net::text::parse_duration(text).ok_or(DURATION_ADVICE)
+    coronet_text::parse_duration(text).ok_or(DURATION_ADVICE)
 }
 
 /// A bare number counts seconds.
 pub(crate) fn parse_seconds(text: &str, min: f64) -> Result<f64, String> {
-    let seconds = coronet_net::text::parse_seconds(text).map(|time| time.as_secs_f64());
+    let seconds = coronet_text::parse_seconds(text).map(|time| time.as_secs_f64());
     let seconds = seconds.filter(|seconds| (min..=1e9).contains(seconds));
     seconds
         .ok_or_else(|| format!("use a number from {min} to 1e9 for seconds, or {DURATION_ADVICE}"))
@@ -142,13 +142,13 @@ pub(crate) fn parse_period(text: &str) -> Result<f64, String> {
 }
 
 pub fn parse_whole_seconds(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
-    let time = coronet_net::text::parse_lifetime(text).filter(|time| time.subsec_nanos() == 0);
+    let time = coronet_text::parse_lifetime(text).filter(|time| time.subsec_nanos() == 0);
     let seconds = time.map(|time| time.as_secs()).filter(|seconds| range.contains(seconds));
     seconds.ok_or_else(|| format!("use whole seconds in {range:?}, as in 30 or 2min"))
 }
 
 pub(crate) fn parse_latency_micros(text: &str) -> Result<f64, &'static str> {
-    let time = coronet_net::text::parse_duration(text).filter(|time| !time.is_zero());
+    let time = coronet_text::parse_duration(text).filter(|time| !time.is_zero());
     let time = time.ok_or("use a time above 0 with us, ms or s, as in 2ms")?;
     Ok(time.as_nanos() as f64 / 1e3)
 }

@@ -11,7 +11,7 @@ use coronet_net::client::tls::{
 };
 use coronet_net::client::{Client, ClientBuilder};
 use coronet_net::codec::CredentialsBuf;
-use coronet_net::text::read_text;
+use coronet_net::text_file::read_text;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ClientConfig, RootCertStore};

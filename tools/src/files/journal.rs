@@ -6,7 +6,8 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use anstream::eprintln;
-use coronet_net::text::{decode_percent, decode_text};
+use coronet_net::text_file::decode_text;
+use coronet_text::decode_percent;
 
 #[derive(Debug)]
 pub struct Journal {

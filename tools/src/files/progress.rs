@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anstream::eprintln;
-use coronet_net::text::{escape_controls, format_bytes, format_count};
+use coronet_text::{escape_controls, format_bytes, format_count};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::walk::walk_tree;

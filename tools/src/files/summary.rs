@@ -1,6 +1,6 @@
 //! The result of a transfer, printed as text or JSON.
 
-use coronet_net::text::{format_bytes, format_count, has_controls};
+use coronet_text::{format_bytes, format_count, has_controls};
 use serde::Serialize;
 
 use super::journal;

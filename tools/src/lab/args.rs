@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, value_parser};
-use coronet_net::text::{format_size_setting, parse_size};
+use coronet_text::{format_size_setting, parse_size};
 
 use super::grid::MIN_MEMTABLE_BYTES;
 use super::objective::Objective;

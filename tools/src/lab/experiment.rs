@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coronet_net::codec::{TraceRecord, TracedOp};
-use coronet_net::text::{format_bytes, format_millis_setting, format_size_setting};
+use coronet_text::{format_bytes, format_millis_setting, format_size_setting};
 use serde::{Deserialize, Serialize};
 
 use super::LabError;

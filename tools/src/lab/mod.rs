@@ -36,7 +36,7 @@ use std::time::Instant;
 
 use anstream::eprintln;
 use args::{LabCommand, RunArgs};
-use coronet_net::text::format_duration;
+use coronet_text::format_duration;
 use experiment::Experiment;
 use grid::Configuration;
 use machine::Machine;

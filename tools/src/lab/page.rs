@@ -1,6 +1,6 @@
 //! The results as an HTML page, and as text for the terminal.
 
-use coronet_net::text::{format_bytes, format_size_setting};
+use coronet_text::{format_bytes, format_size_setting};
 
 use super::charts::build_trade_off_chart;
 use super::experiment::Experiment;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use coronet_lsm::TableUid;
 use coronet_lsm::inspect::{ManifestItem, check_manifest};
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 use serde::Serialize;
 
 use super::{DumpCommand, check_files};

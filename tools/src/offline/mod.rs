@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use anstream::eprintln;
 use clap::{Args, Subcommand};
 use coronet_lsm::inspect::Finding;
-use coronet_net::text::escape_controls;
+use coronet_text::escape_controls;
 use serde::Serialize;
 
 use crate::common::exit::{CliError, Exit};

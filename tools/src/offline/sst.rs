@@ -4,7 +4,7 @@ use std::path::Path;
 
 use coronet_lsm::inspect::{BlobHandle, TableReport, build_blob_path, check_table};
 use coronet_lsm::{Codec, EntryKind};
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 use serde::Serialize;
 
 use super::{SstCommand, check_files};

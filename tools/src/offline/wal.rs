@@ -4,7 +4,7 @@ use coronet_lsm::EntryKind;
 use coronet_lsm::inspect::{
     BlobHandle, WalContent, WalItem, build_blob_path, check_segment_contents,
 };
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 use serde::Serialize;
 
 use super::sst::describe_kind;

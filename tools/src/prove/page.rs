@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use coronet_net::text::{format_bytes, format_count};
+use coronet_text::{format_bytes, format_count};
 
 use super::{Findings, MIXES, Plan};
 use crate::bench::histogram::format_micros;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coronet_net::text::{format_bytes, format_count, format_duration};
+use coronet_text::{format_bytes, format_count, format_duration};
 
 use super::survey::{Cluster, Node};
 use super::{MIXES, ProveArgs, block_on, scratch};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use coronet_net::client::{Client, RequestOptions};
-use coronet_net::text::parse_lifetime;
+use coronet_text::parse_lifetime;
 
 use crate::common::exit::CliError;
 

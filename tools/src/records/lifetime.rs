@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use coronet_net::text::{parse_lifetime, parse_time};
+use coronet_text::{parse_lifetime, parse_time};
 
 use super::record::{Lifetime, quote};
 

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::io::{BufRead, BufReader, Cursor, Read};
 
-use coronet_net::text::format_bytes;
+use coronet_text::format_bytes;
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 use crate::common::exit::{CliError, Exit};

@@ -1,17 +1,20 @@
-//! The order of the modules in `ring`.
+//! The order of the modules in `ring` and `ring/model`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::components::{Source, read_crate};
 
 /// A module imports only earlier ones.
-const ORDER: &str = "bytes hash ids extensions causality leaves placement quorum keyspace region \
-    topology gossip upgrade time collection rpc feed coordinate consensus anti_entropy migrate";
+const MODEL_ORDER: &str = "bytes hash ids extensions keyspace options causality leaves placement \
+    topology feed conditional";
+/// Begins with what `ring` exports of `ring/model`.
+const RING_ORDER: &str = "coronet_model placement quorum keyspace region topology gossip upgrade \
+    time collection rpc feed coordinate consensus anti_entropy migrate";
 
-fn find_layer(path: &str) -> usize {
+fn find_layer(order: &str, path: &str) -> usize {
     let module = path.split("::").next();
-    let place = ORDER.split_whitespace().position(|name| Some(name) == module);
-    place.unwrap_or_else(|| panic!("add {path} to ORDER"))
+    let place = order.split_whitespace().position(|name| Some(name) == module);
+    place.unwrap_or_else(|| panic!("add {path} to the order of its crate"))
 }
 
 /// The paths of what the root of the crate exports again, by name.
@@ -27,16 +30,26 @@ fn is_test(source: &Source) -> bool {
 }
 
 #[test]
+fn modules_of_model_import_only_lower_layers() {
+    check_order("ring/model/src", MODEL_ORDER, "causality::dot::Dot");
+}
+
+#[test]
 fn modules_of_ring_import_only_lower_layers() {
-    let sources = read_crate("ring/src", "");
+    check_order("ring/src", RING_ORDER, "topology::Topology");
+}
+
+/// `exported`: a path that the root of the crate exports again.
+fn check_order(dir: &str, order: &str, exported: &str) {
+    let sources = read_crate(dir, "");
     let exports = list_exports(sources.iter().find(|it| it.module == "lib").expect("lib.rs"));
-    assert_eq!(exports["Topology"], "topology::Topology");
+    assert!(exports.values().any(|path| path == exported), "{exports:?}");
     let mut wrong = BTreeSet::new();
     for source in sources.iter().filter(|it| it.module != "lib" && !is_test(it)) {
         for path in source.list_paths() {
             let root = path.split("::").next().unwrap_or_default();
             let path = exports.get(root).unwrap_or(&path);
-            if find_layer(path) > find_layer(&source.module) {
+            if find_layer(order, path) > find_layer(order, &source.module) {
                 wrong.insert(format!("{} imports {path}", source.module));
             }
         }

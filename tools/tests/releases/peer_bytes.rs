@@ -1,7 +1,7 @@
 //! Fixed bytes of the peer protocol: each message, and each variant inside one.
 
 use coronet_net::ParseOutcome;
-use coronet_net::peer::{
+use coronet_peer::{
     Batch, Credit, Frame, FrameKind, HandshakeError, LinkEnds, PeerHandshake, PeerMessage,
 };
 use coronet_ring::causality::update::WriteKind;

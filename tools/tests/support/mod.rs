@@ -9,9 +9,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use coronet_net::text::{KeyExcerpt, KeyMask};
 use coronet_ring::bytes::Reader;
 use coronet_ring::gossip::mask_secret::MaskSecret;
+use coronet_text::{KeyExcerpt, KeyMask};
 use tempfile::NamedTempFile;
 
 /// Longest wait for a server to start or stop; 60 s allow for a host that runs other tests.
@@ -282,7 +282,7 @@ pub fn mask_key(data_dir: &Path, keyspace: &str, key: &str) -> String {
     });
     // The header of the file and the version precede the secret.
     let secret = MaskSecret::read(&mut Reader::new(&file.unwrap()[17..])).unwrap();
-    KeyExcerpt::of(key.as_bytes()).format_name(KeyMask { secret, keyspace }, false)
+    KeyExcerpt::of(key.as_bytes()).format_name(KeyMask { secret: secret.bytes, keyspace }, false)
 }
 
 /// Returns distinct loopback addresses that are unused at the moment. Their ports lie below those

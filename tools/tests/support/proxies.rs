@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use coronet_net::ParseOutcome;
-use coronet_net::peer::{Frame, PeerHandshake};
+use coronet_peer::{Frame, PeerHandshake};
 use coronet_ring::NodeId;
 
 const MAX_HANDSHAKE_BYTES: u32 = 4096;

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{LinkInner, Reply};
+use crate::TLS_ALERT;
 use crate::client::ClientError;
-use crate::client::tls::{TLS_ALERT, describe_failure};
+#[cfg(feature = "tls")]
+use crate::client::tls::describe_failure;
 use crate::codec::{ErrorReply, Hello, HelloReply, Request};
 use crate::error::{ErrorCode, Status};
 use crate::frame::{ParseOutcome, ReplyFrame, RequestHeader};
@@ -56,14 +58,15 @@ pub(super) async fn exchange_hello(
 }
 
 fn to_handshake_error(error: io::Error) -> ClientError {
-    if error.kind() != io::ErrorKind::InvalidData {
-        return ClientError::ConnectionLost { possibly_applied: false };
-    }
-    // In TLS 1.3, a node refuses a certificate after the client has finished its handshake.
-    ClientError::Server {
-        code: ErrorCode::Unauthenticated,
-        text: format!("TLS: {}; check the client certificate", describe_failure(&error)),
-        possibly_applied: false,
+    match error.kind() {
+        // In TLS 1.3, a node refuses a certificate after the client has finished its handshake.
+        #[cfg(feature = "tls")]
+        io::ErrorKind::InvalidData => ClientError::Server {
+            code: ErrorCode::Unauthenticated,
+            text: format!("TLS: {}; check the client certificate", describe_failure(&error)),
+            possibly_applied: false,
+        },
+        _ => ClientError::ConnectionLost { possibly_applied: false },
     }
 }
 
@@ -192,7 +195,7 @@ mod tests {
     #[tokio::test]
     async fn dismissal_is_read_after_a_failed_write() {
         let shared = Arc::new(LinkInner {
-            node: coronet_ring::NodeId(1),
+            node: coronet_model::NodeId(1),
             state: Default::default(),
             output_ready: Notify::new(),
             output_written: Notify::new(),

@@ -19,12 +19,10 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::address::Address;
-use crate::text::decode_text;
+use crate::text_file::decode_text;
 pub use failure::describe_failure;
 use renewal::Renewed;
-
-/// Start of the record with which a TLS server refuses plain bytes.
-pub const TLS_ALERT: [u8; 5] = [21, 3, 3, 0, 2];
+pub use rustls;
 
 /// A file with certificates or a key cannot be used.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -62,7 +62,7 @@ impl<T, const N: usize> Renewed<T, N> {
 fn read_fingerprints(paths: &[PathBuf]) -> Option<Vec<u64>> {
     let hash_file = |path: &PathBuf| {
         let contents = path.is_file().then(|| std::fs::read(path))?.ok()?;
-        Some(coronet_ring::key_hash(&contents))
+        Some(coronet_model::key_hash(&contents))
     };
     paths.iter().map(hash_file).collect()
 }

@@ -7,9 +7,9 @@ use coronet_probe::{Bug, seeded};
 
 use super::{Phase, Proposer};
 use crate::Micros;
-use crate::consensus::request::{Condition, ConditionalWrite};
 use crate::consensus::round::World;
 use crate::consensus::task::{Fate, Task};
+use crate::consensus::{Condition, ConditionalWrite};
 use crate::coordinate::Effect;
 use crate::quorum::AckSummary;
 use crate::rpc::operation::{Operation, Results, Verdict};

@@ -1,5 +1,6 @@
 use super::*;
 use crate::placement::table::PlacedNode;
+use crate::placement::{create_table, rebalance_table};
 use crate::{Cycle, KeyspaceId, Replication};
 
 fn place_nodes(nodes: &[u128]) -> Vec<PlacedNode> {
@@ -7,7 +8,7 @@ fn place_nodes(nodes: &[u128]) -> Vec<PlacedNode> {
 }
 
 fn build_placement_table(epoch: u64, nodes: &[u128]) -> PlacementTable {
-    PlacementTable::create(Epoch(epoch), 16, 3, place_nodes(nodes)).unwrap()
+    create_table(Epoch(epoch), 16, 3, place_nodes(nodes)).unwrap()
 }
 
 fn begin_with(target: PlacementTable) -> Command {
@@ -16,7 +17,7 @@ fn begin_with(target: PlacementTable) -> Command {
 
 fn plan_change(topology: &Topology, nodes: &[u128]) -> Command {
     let epoch = Epoch(topology.table().epoch().0 + 1);
-    let target = topology.table().rebalance(epoch, place_nodes(nodes)).unwrap();
+    let target = rebalance_table(topology.table(), epoch, place_nodes(nodes)).unwrap();
     begin_with(target)
 }
 
@@ -32,7 +33,7 @@ fn define_n(n: u8) -> Replication {
 
 fn plan_n(topology: &Topology, n: u8) -> Command {
     let table = topology.table();
-    let target = table.widened_to(n).rebalance(Epoch(2), table.nodes().to_vec()).unwrap();
+    let target = rebalance_table(&table.widened_to(n), Epoch(2), table.nodes().to_vec()).unwrap();
     Command::Begin { target, lost: BTreeSet::new(), counts: [(KeyspaceId::DEFAULT, n)].into() }
 }
 
@@ -214,7 +215,7 @@ fn split_needs_no_transfer_and_cannot_be_undone() {
 fn subpartitions_are_filled_one_by_one() {
     let first = Topology::first(build_placement_table(1, &[1, 2, 3]));
     let nodes = build_placement_table(1, &[1, 2, 3, 4]).nodes().to_vec();
-    let target = first.table().split_into(64).unwrap().rebalance(Epoch(2), nodes).unwrap();
+    let target = rebalance_table(&first.table().split_into(64).unwrap(), Epoch(2), nodes).unwrap();
     let filling = first.apply(&begin_with(target)).unwrap();
     let node = NodeId(4);
     let mut unfilled = filling.list_unfilled(node);

@@ -6,6 +6,7 @@ use super::codec::{Payloads, StoredState, WireMessage, decode_state, encode_stat
 use super::report::{Memory, PendingCommand, Report};
 use crate::fixed_bytes::pin_bytes;
 use crate::keyspace::KeyspaceDefinition;
+use crate::placement::create_table;
 use crate::region::RegionId;
 use crate::region::partners::{Partner, RegionCommand, Regions};
 use crate::topology::codec::{decode_creation, encode_creation};
@@ -19,7 +20,7 @@ use crate::{
 
 fn build_table() -> PlacementTable {
     let node = |id| PlacedNode { id: NodeId(id), rack: format!("rack-{id}"), weight: 3 };
-    PlacementTable::create(Epoch(1), 4, 3, vec![node(1), node(2)]).unwrap()
+    create_table(Epoch(1), 4, 3, vec![node(1), node(2)]).unwrap()
 }
 
 fn build_partner() -> Partner {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_lsm::migrate::{Converter, OldEntry};
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 
 use crate::node::NodeEnv;
 use crate::node::shard::migrate::convert_value;

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use coronet_net::codec::{
     AdminRequest, CheckpointAction, ClusterRequest, KeyspaceAction, Request, TraceAction,
 };
-use coronet_net::text::{KeyExcerpt, KeyMask};
 use coronet_ring::topology::log::RefoundRequest;
 use coronet_ring::topology::{ClusterVersion, Command};
+use coronet_text::{KeyExcerpt, KeyMask};
 
 /// Refusals logged per second, so that a flood neither fills the disk nor displaces other lines.
 const MAX_REFUSALS_PER_SECOND: u64 = 20;

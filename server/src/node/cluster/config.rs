@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use coronet_net::peer::{PeerHandshake, peer_version_of};
+use coronet_peer::{PeerHandshake, peer_version_of};
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::snapshot::{self, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use coronet_front_end::script::ScriptCache;
 use coronet_lsm::env::Nanos;
-use coronet_net::front_end::script::ScriptCache;
 use coronet_ring::NodeId;
 use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::topology::ClusterVersion;

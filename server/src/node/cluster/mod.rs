@@ -46,8 +46,8 @@ use crate::node::message::{
     ClusterCommand, CollectionReport, DefinitionResult, KeyspaceCommand, Loss, PageCall,
     RepairCommand, ReplicaCommand, SecondaryStatus,
 };
+use coronet_front_end::script::ScriptCache;
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_net::front_end::script::ScriptCache;
 use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::rpc::{Advertisement, CallKind, Reply, RespAddress};
 use coronet_ring::{CoreId, PartitionMap};

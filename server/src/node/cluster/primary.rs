@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_ring::gossip::exchange::GossipEvent;
 use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::time::ClockMessage;

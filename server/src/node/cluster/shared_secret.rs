@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::{CoreId, NodeId};
 

@@ -14,14 +14,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coronet_front_end::script::ScriptCache;
+use coronet_front_end::view::NodeView;
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::codec::StatsReply;
-use coronet_net::front_end::script::ScriptCache;
-use coronet_net::front_end::view::NodeView;
-use coronet_net::text::KeyMask;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::CoreId;
+use coronet_text::KeyMask;
 
 use super::counters::ClientStats;
 use super::message::control_layout::{ControlId, ControlLayout};
@@ -213,7 +213,8 @@ impl<E: NodeEnv> Control<E> {
                 reply_to,
                 command: AdminCommand::FindMasked { keyspace, hash, key_hashes },
             } => {
-                let mask = KeyMask { secret: self.cluster.mask_secret(), keyspace: &keyspace };
+                let mask =
+                    KeyMask { secret: self.cluster.mask_secret().bytes, keyspace: &keyspace };
                 let found = key_hashes.iter().position(|it| mask.apply(*it) == hash);
                 let found = found.map(|at| ("position", at as u64));
                 reply_to.send_ok(&self.state.borrow().env, |body| StatsReply::write(body, found));

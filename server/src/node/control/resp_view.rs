@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coronet_front_end::script::ScriptCache;
+use coronet_front_end::view::{Endpoint, Figures, NodeView, Refusals};
 use coronet_lsm::env::Nanos;
-use coronet_net::front_end::script::ScriptCache;
-use coronet_net::front_end::view::{Endpoint, Figures, NodeView, Refusals};
 use coronet_net::report::HEALTHY;
 use coronet_ring::CoreId;
 use coronet_ring::rpc::Advertisement;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use coronet_lsm::stats::LEVELS;
 use coronet_lsm::{Codec, CompactionPolicy, FifoPolicy};
-use coronet_net::text::{
+use coronet_text::{
     format_millis_setting, format_size_setting, parse_duration, parse_lifetime, parse_size,
 };
 

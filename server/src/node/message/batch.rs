@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::record::{Answer, Record};
+use coronet_peer::record::{Answer, Record};
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::quorum::AckSummary;
 use coronet_ring::rpc::PutOptions;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coronet_net::front_end::view::Figures;
+use coronet_front_end::view::Figures;
 use coronet_net::report::ReportKind;
 use coronet_ring::coordinate::feed::FeedRequest;
 use coronet_ring::coordinate::get::GetRequest;

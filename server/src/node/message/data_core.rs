@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use coronet_front_end::view::NodeView;
 use coronet_lsm::env::Nanos;
-use coronet_net::front_end::view::NodeView;
 use coronet_net::report::Step;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::outcome::RequestOutcome;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use coronet_net::peer::PeerHandshake;
+use coronet_peer::PeerHandshake;
 use coronet_ring::rpc::Call;
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 

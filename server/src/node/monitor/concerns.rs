@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use coronet_net::report::Concern;
-use coronet_net::text::format_count;
 use coronet_probe::{Bug, seeded};
+use coronet_text::format_count;
 
 use super::health::STALL_TIMEOUT;
 use super::{ClusterReport, CoreReport, Health};

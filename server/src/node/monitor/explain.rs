@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use coronet_net::report::{Step, shorten_id};
-use coronet_net::text::format_count;
 use coronet_ring::rpc::operation::Verdict;
 use coronet_ring::rpc::step::Extent;
 use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{CausalContext, Dot, NodeId, ObjectRef};
+use coronet_text::format_count;
 
 /// `elapsed` counts from the arrival of the request.
 pub(in crate::node) fn new_step(

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_lsm::histogram::Histogram;
-use coronet_net::text::KeyExcerpt;
 use coronet_ring::{KeyspaceId, key_hash};
+use coronet_text::KeyExcerpt;
 
 /// A key with more than 1/128 of the sample is guaranteed to be counted.
 const MAX_COUNTED_KEYS: usize = 128;
@@ -228,13 +228,11 @@ impl LargestValues {
 
 #[cfg(test)]
 mod tests {
-    use coronet_net::text::KeyMask;
-    use coronet_ring::gossip::mask_secret::MaskSecret;
+    use coronet_text::KeyMask;
 
     use super::*;
 
-    const MASK: KeyMask<'_> =
-        KeyMask { secret: MaskSecret { drawn_at: 0, bytes: [0; 16] }, keyspace: "default" };
+    const MASK: KeyMask<'_> = KeyMask { secret: [0; 16], keyspace: "default" };
 
     #[test]
     fn periodic_hot_key_is_found_among_a_million_others_in_a_small_sample() {

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::text::{KeyMask, format_count};
 use coronet_ring::KeyspaceId;
 use coronet_ring::gossip::mask_secret::MaskSecret;
+use coronet_text::{KeyMask, format_count};
 
 use super::replies::ReplyGroup;
 use crate::node::counters::TimedOp;
@@ -56,7 +56,11 @@ impl SlowLog {
             "slow request: {} \"{}\"{keyspace} took {} ms, result {}; {} on this \
              core since the last such line; see coronet top, or repeat it with --explain",
             op.name(),
-            requests.tag.key.excerpt().format_name(KeyMask { secret, keyspace: &name }, false),
+            requests
+                .tag
+                .key
+                .excerpt()
+                .format_name(KeyMask { secret: secret.bytes, keyspace: &name }, false),
             now.since(requests.arrived).as_millis(),
             requests.result.name(),
             format_count(std::mem::take(&mut self.unlogged), "slow request")

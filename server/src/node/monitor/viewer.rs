@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use coronet_net::text::{KeyExcerpt, KeyMask};
 use coronet_ring::KeyspaceId;
+use coronet_text::{KeyExcerpt, KeyMask};
 
 use super::ClusterReport;
 use crate::node::access::{Scope, User};
@@ -38,6 +38,6 @@ impl Viewer {
             Viewer::Anyone => true,
             Viewer::User(user) => user.can_list(Scope::Keyspace(keyspace), key.start),
         };
-        key.format_name(KeyMask { secret: cluster.mask_secret, keyspace }, can_list)
+        key.format_name(KeyMask { secret: cluster.mask_secret.bytes, keyspace }, can_list)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coronet_net::front_end::FrontEndProtocol;
+use coronet_front_end::FrontEndProtocol;
 
 use super::Shard;
 use crate::node::OutputState;

@@ -64,10 +64,10 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use coronet_front_end::script::ScriptCache;
+use coronet_front_end::view::NodeView;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Seq, SyncMode};
-use coronet_net::front_end::script::ScriptCache;
-use coronet_net::front_end::view::NodeView;
 use coronet_ring::PartitionMapError;
 
 use crate::node::access::UserDirectory;

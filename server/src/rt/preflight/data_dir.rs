@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use coronet_lsm::env::{AlignedBuf, PAGE_BYTES};
-use coronet_net::text::format_bytes;
+use coronet_text::format_bytes;
 use rustix::fs::{Access, AtFlags, CWD};
 use rustix::io::Errno;
 use tempfile::TempDir;

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use coronet_net::text::format_bytes;
+use coronet_text::format_bytes;
 
 /// Reason why a node cannot start on this machine.
 #[derive(Debug, thiserror::Error)]

@@ -23,8 +23,8 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use coronet_net::front_end::FrontEndProtocol;
-use coronet_net::text::{format_bytes, format_count};
+use coronet_front_end::FrontEndProtocol;
+use coronet_text::{format_bytes, format_count};
 use io_uring::{IoUring, opcode};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

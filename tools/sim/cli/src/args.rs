@@ -131,7 +131,7 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 
 /// Parses seconds, returns milliseconds.
 fn parse_millis(text: &str) -> Result<u64, String> {
-    let time = coronet_net::text::parse_seconds(text);
+    let time = coronet_text::parse_seconds(text);
     time.and_then(|time| u64::try_from(time.as_millis()).ok()).ok_or_else(|| {
         format!(
             "{text:?} is not a number of seconds, or out of range: use 0 to 10^16, such as 1.25"

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::value_parser;
 use coronet_net::Quorum;
-use coronet_net::text::read_text;
+use coronet_net::text_file::read_text;
 use coronet_server::config::{Config, Resources};
 
 use crate::load::{self, Options, Pace, Report, Storage, Window};

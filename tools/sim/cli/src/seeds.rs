@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anstream::eprintln;
-use coronet_net::text::format_count;
 use coronet_probe::{AVAILABLE, Mark};
+use coronet_text::format_count;
 
 use crate::args::{SimArgs, format_command};
 use crate::print_line;

@@ -1,7 +1,7 @@
 //! Describes the bytes that one node sends to another in a few words.
 
 use coronet_net::frame::ParseOutcome;
-use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
+use coronet_peer::{Batch, Frame, FrameKind, PeerMessage};
 use coronet_ring::rpc::{Call, Reply};
 
 /// Messages of one batch that are described; the others are counted.

@@ -3,9 +3,9 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use coronet_net::peer::record::RecordAction;
-use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
 use coronet_net::{Op, ParseOutcome, RequestFrame};
+use coronet_peer::record::RecordAction;
+use coronet_peer::{Batch, Frame, FrameKind, PeerMessage};
 use coronet_ring::rpc::{Call, CallKind, Reply};
 use coronet_server::node::CoreMessage;
 use serde::{Deserialize, Serialize};

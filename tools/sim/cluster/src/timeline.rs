@@ -1,7 +1,7 @@
 //! A run as one self-contained HTML page: a lane per node and client; messages, faults, operations
 //! and failures on a time axis.
 
-use coronet_net::text::escape_html;
+use coronet_text::escape_html;
 
 use super::record::{Event, Lane};
 

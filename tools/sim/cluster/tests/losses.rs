@@ -7,6 +7,7 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{AdminRequest, GetReply, MutateReply, PutBody, Request};
 use coronet_net::{Mutation, Op, Quorum, QuorumMode, RequestFlags, RequestHeader, Status};
+use coronet_ring::placement::rebalance_table;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, Expiry, NodeId};
 use coronet_sim::Faults;
@@ -229,7 +230,7 @@ fn drain_node(script: &Script, old: NodeId) {
     let table = script.fetch_topology(1).table().clone();
     let mut nodes = table.nodes().to_vec();
     nodes.iter_mut().for_each(|node| node.weight = u32::from(node.id != old));
-    let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes).unwrap();
+    let target = rebalance_table(&table, Epoch(table.epoch().0 + 1), nodes).unwrap();
     script.change_topology(1, &Command::Begin { target, lost: [].into(), counts: [].into() });
 }
 

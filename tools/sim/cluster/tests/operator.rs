@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use coronet_net::codec::{ClusterRequest, KeyspaceAction, Request};
 use coronet_net::{ErrorCode, Op, Quorum, RequestHeader, Status};
+use coronet_ring::placement::rebalance_table;
 use coronet_ring::topology::Command;
 use coronet_ring::topology::log::RefoundRequest;
 use coronet_ring::{Epoch, NodeId, Topology};
@@ -141,7 +142,7 @@ fn of_two_sides_that_have_removed_each_other_the_older_log_serves() {
 pub fn remove_nodes(script: &Script, host: usize, is_lost: impl Fn(NodeId) -> bool) {
     let known = script.fetch_topology(host);
     let staying = known.table().nodes().iter().filter(|node| !is_lost(node.id)).cloned().collect();
-    let target = known.table().rebalance(Epoch(2), staying).unwrap();
+    let target = rebalance_table(known.table(), Epoch(2), staying).unwrap();
     let lost = known.nodes().into_iter().filter(|node| is_lost(*node)).collect();
     script.change_topology(host, &Command::Begin { target, lost, counts: [].into() });
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use coronet_front_end::FrontEndProtocol;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{KeyListBuf, PutBody, Request};
-use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{ErrorCode, Mutation, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_sim::{Faults, Latency};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use coronet_front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_lsm::env::Env;
 use coronet_net::codec::{DeleteBody, PutBody, Request};
-use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
     ErrorCode, FrameSource, FrameWriter, Limits, Mutation, Op, ParseOutcome, Quorum, ReplyFlags,
     RequestFrame, RequestHeader, Status,

@@ -1,6 +1,7 @@
 use super::*;
 use coronet_net::codec::{GetReplyWriter, PutReply, ReplySibling, TopologyNode};
 use coronet_net::{ErrorCode, FrameWriter, Limits, RequestFrame};
+use coronet_ring::placement::create_table;
 use coronet_ring::{Epoch, Expiry, Hlc, PlacedNode};
 
 fn build_driver() -> CoronetDriver {
@@ -104,7 +105,7 @@ fn partition_is_assigned_to_core_of_first_live_replica() {
     let nodes = vec![node(1, true), node(2, false), node(3, true)];
     let placed =
         nodes.iter().map(|node| PlacedNode { id: node.id, rack: node.rack.clone(), weight: 1 });
-    let table = PlacementTable::create(Epoch(1), 64, 2, placed.collect()).unwrap();
+    let table = create_table(Epoch(1), 64, 2, placed.collect()).unwrap();
     let mut topology = TopologyReply { replicas: 2, nodes, ..TopologyReply::default() };
     let without_table = assign_partitions(&topology);
     assert!(matches!(without_table, Err(BenchError::Refused(_))), "no placement table yet");

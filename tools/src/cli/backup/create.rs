@@ -3,7 +3,7 @@
 use anstream::eprintln;
 use clap::Args;
 use coronet_net::Quorum;
-use coronet_net::text::{format_bytes, format_count};
+use coronet_text::{format_bytes, format_count};
 
 use super::location::{RepositoryArgs, draw_random};
 use super::transport::ClientTransport;

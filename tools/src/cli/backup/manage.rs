@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 
 use clap::Args;
-use coronet_net::text::{format_bytes, format_count};
+use coronet_text::{format_bytes, format_count};
 use serde::Serialize;
 
 use super::create::warn_of_missing_nodes;

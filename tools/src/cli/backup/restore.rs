@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use anstream::eprintln;
 use clap::Args;
 use coronet_net::Quorum;
-use coronet_net::text::{escape_bytes, format_count};
 use coronet_ring::keyspace::DEFAULT_NAME;
+use coronet_text::{escape_bytes, format_count};
 
 use super::definitions::restore_definitions;
 use super::location::draw_random;

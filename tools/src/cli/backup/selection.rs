@@ -6,7 +6,7 @@ use anstream::eprintln;
 use coronet_backup::BackupError;
 use coronet_backup::catalog::format_time;
 use coronet_backup::reader::BackupReader;
-use coronet_net::text::parse_time;
+use coronet_text::parse_time;
 
 use super::manage::SourceArgs;
 use crate::common::exit::CliError;

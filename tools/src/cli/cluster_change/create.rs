@@ -6,7 +6,7 @@ use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError};
 use coronet_net::codec::ClusterRequest;
 use coronet_net::report::HEALTHY;
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 
 use super::view::ClusterView;
 use crate::cli::print;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coronet_ring::keyspace::ReplicaCounts;
+use coronet_ring::placement::rebalance_table;
 use coronet_ring::placement::table::MAX_REPLICAS;
 use coronet_ring::topology::{Command, CommandError};
 use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable};
@@ -60,7 +61,8 @@ impl ChangePlan {
             source.with_epoch(epoch)
         } else {
             let widened = source.widened_to(counts.values().copied().max().unwrap_or(0));
-            widened.rebalance(epoch, nodes.into_values().collect()).map_err(CliError::usage)?
+            rebalance_table(&widened, epoch, nodes.into_values().collect())
+                .map_err(CliError::usage)?
         };
         let has_effect = !is_unchanged || target != table.with_epoch(epoch);
         Ok(has_effect.then_some(ChangePlan { source, target, lost, counts }))

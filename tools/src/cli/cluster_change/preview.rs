@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coronet_net::text::{format_bytes, format_duration};
+use coronet_ring::placement::{analyze_copysets, count_moves, measure_balance};
 use coronet_ring::topology::spread::{find_critical_rack, spread_voters};
 use coronet_ring::{KeyspaceId, NodeId, PlacementTable, Subpartition};
+use coronet_text::{format_bytes, format_duration};
 use serde::Serialize;
 
 use super::plan::ChangePlan;
@@ -82,12 +83,12 @@ impl Preview {
         warnings.extend(resizes.iter().filter_map(Resize::find_warning));
         let shown = plan.counts.keys().next().unwrap_or(&KeyspaceId::DEFAULT);
         let (old, new) = derive_placements(view, plan, *shown);
-        let copysets = new.analyze_copysets();
+        let copysets = analyze_copysets(&new);
         let before = view.topology.table().subpartition_count();
         let after = new.subpartition_count();
         Preview {
             split: (after > before).then_some((before, after)),
-            moves: RingPlan::new(old.count_moves_to(&new), &new.measure_balance(), |id| {
+            moves: RingPlan::new(count_moves(&old, &new), &measure_balance(&new), |id| {
                 view.name(id)
             }),
             volume: estimate_volume(view, plan, stats),
@@ -158,14 +159,14 @@ fn estimate_volume(view: &ClusterView, plan: &ChangePlan, stats: &StatsByNode) -
         let partition_bytes = estimate_partition_bytes(&old, *keyspace, stats)?;
         // The rate covers what both sides read to compare a partition, once per old replica.
         let passes = 2 * old.list(Subpartition::default()).count() as u64;
-        for (node, partitions) in old.count_moves_to(&new).receivers {
+        for (node, partitions) in count_moves(&old, &new).receivers {
             let received = partition_bytes * partitions as u64;
             bytes += received;
             *throttled_bytes.entry(node).or_default() += received * passes;
         }
         // If the set shrinks, the remaining replicas compare themselves with the others.
         if new.list(Subpartition::default()).count() < old.list(Subpartition::default()).count() {
-            for share in new.measure_balance().nodes {
+            for share in measure_balance(&new).nodes {
                 let compared = partition_bytes * share.partitions as u64;
                 *throttled_bytes.entry(share.id).or_default() += compared * (passes - 2);
             }
@@ -185,7 +186,7 @@ fn estimate_partition_bytes(
 ) -> Option<u64> {
     let mut bytes = 0;
     let mut partitions = 0;
-    for share in table.measure_balance().nodes {
+    for share in measure_balance(table).nodes {
         let Some(stats) = stats.get(&share.id) else { continue };
         let size = |part| stats.get(&format!("keyspace.{}.{part}_bytes", keyspace.0)).unwrap_or(0);
         bytes += size("memtable") + size("table") + size("blob");

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use coronet_net::codec::StatsReply;
 use coronet_net::report::VoterStatus;
-use coronet_net::text::{format_bytes, format_count, format_duration};
 use coronet_ring::topology::Stage;
 use coronet_ring::{KeyspaceId, NodeId};
+use coronet_text::{format_bytes, format_count, format_duration};
 use serde::Serialize;
 
 use super::view::{ClusterView, StatsByNode};

@@ -1,5 +1,6 @@
 use coronet_net::codec::StatsReply;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
+use coronet_ring::placement::{create_table, measure_balance};
 use coronet_ring::{Epoch, Incarnation, KeyspaceId, NodeId, PlacedNode, Topology};
 
 use super::view::StatsByNode;
@@ -24,7 +25,7 @@ fn build_member(id: u128) -> Member {
 /// Nodes 1 and 2 have data, node 3 waits.
 fn build_view() -> ClusterView {
     let placed = |id: u128| PlacedNode { id: NodeId(id), rack: format!("rack-{id}"), weight: 1 };
-    let table = PlacementTable::create(Epoch(1), 64, 3, (1..=2).map(placed).collect()).unwrap();
+    let table = create_table(Epoch(1), 64, 3, (1..=2).map(placed).collect()).unwrap();
     ClusterView {
         topology: Topology::first(table),
         members: (1..=3).map(build_member).collect(),
@@ -92,8 +93,7 @@ fn waiting_node_that_is_down_does_not_join_and_can_be_removed() {
 fn split_moves_nothing_until_a_rebalance() {
     let mut view = build_view();
     let nodes = (1..=5).map(|id| PlacedNode { id: NodeId(id), rack: "rack".into(), weight: 1 });
-    view.topology =
-        Topology::first(PlacementTable::create(Epoch(1), 16, 3, nodes.collect()).unwrap());
+    view.topology = Topology::first(create_table(Epoch(1), 16, 3, nodes.collect()).unwrap());
     let split_into = |count| ChangeArgs { partitions: Some(count), ..ChangeArgs::default() };
     assert!(ChangePlan::new(&view, &split_into(16)).unwrap().is_none());
     assert_eq!(ChangePlan::new(&view, &split_into(8)).err().map(|it| it.exit), Some(Exit::Usage));
@@ -101,8 +101,8 @@ fn split_moves_nothing_until_a_rebalance() {
     let text = Preview::new(&view, &split, &StatsByNode::new()).format_text("moves");
     assert!(text.contains("16 partitions become 256") && text.contains("moves 0 of 768"), "{text}");
     let balanced = plan_change(&view, &ChangeArgs { rebalance: true, ..split_into(256) });
-    assert!(split.target.measure_balance().max_quota_gap > 1);
-    assert!(balanced.target.measure_balance().max_quota_gap <= 1);
+    assert!(measure_balance(&split.target).max_quota_gap > 1);
+    assert!(measure_balance(&balanced.target).max_quota_gap <= 1);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use clap::Args;
 use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError, RequestOptions};
 use coronet_net::codec::{AdminRequest, KeyListBuf};
-use coronet_net::text::{MaskedKey, escape_bytes};
+use coronet_text::{MaskedKey, escape_bytes};
 
 use crate::cli::print;
 use crate::common::exit::{CliError, Exit};

@@ -15,9 +15,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anstream::eprintln;
-use coronet_net::client::tls::TLS_ALERT;
+use coronet_net::TLS_ALERT;
 use coronet_net::codec::Request;
-use coronet_net::text::format_bytes;
 use coronet_net::{Op, ParseOutcome, ReplyFrame, RequestHeader};
 use coronet_server::config::{Config, DataCores};
 use coronet_server::daemon::{derive_requirements, fit_config, read_environment};
@@ -27,6 +26,7 @@ use coronet_server::rt::executor::available_cpus;
 use coronet_server::rt::preflight::{
     Finding, StartError, check_all, create_temporary_dir, read_open_files_limit,
 };
+use coronet_text::format_bytes;
 
 use super::options::DoctorArgs;
 use crate::common::exit::{CliError, Exit};

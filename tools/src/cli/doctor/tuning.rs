@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
-use coronet_net::text::format_count;
 use coronet_server::machine::cgroups::read_cpu_quota;
 use coronet_server::machine::{Device, Machine, Mount, format_cpus, read_value};
+use coronet_text::format_count;
 
 const CPU_DIR: &str = "sys/devices/system/cpu";
 const CLOCK_DIR: &str = "sys/devices/system/clocksource/clocksource0";

@@ -5,9 +5,9 @@
 use anstream::eprintln;
 use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError};
-use coronet_net::text::escape_bytes;
 use coronet_relay::RegionView;
 use coronet_ring::causality::context::count_entries;
+use coronet_text::escape_bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::common::exit::CliError;

@@ -1,7 +1,7 @@
 //! Completes commands, options, their values, keyspaces and keys.
 
 use clap::CommandFactory;
-use coronet_net::text::escape_controls;
+use coronet_text::escape_controls;
 use rustyline::completion::Completer;
 
 use super::Shell;

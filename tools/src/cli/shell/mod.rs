@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use anstream::eprintln;
 use clap::Parser;
-use coronet_net::text::read_lines;
+use coronet_net::text_file::read_lines;
 use coronet_server::config::expand_path;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write};
 
-use coronet_net::text::escape_html;
+use coronet_text::escape_html;
 
 use super::axis::{Axis, Scale};
 use super::format_number;

@@ -9,7 +9,7 @@
 mod axis;
 mod chart;
 
-use coronet_net::text::escape_html;
+use coronet_text::escape_html;
 
 pub use axis::Axis;
 pub use chart::{Chart, Series};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use coronet_lsm::{CompactionPolicy, FifoPolicy, LastLevel, LevelShape, Options, TreePolicy};
-use coronet_net::text::format_size_setting;
+use coronet_text::format_size_setting;
 use serde::{Deserialize, Serialize};
 
 use crate::common::quote_word;

@@ -8,8 +8,8 @@ pub use configuration::{
 
 use clap::ValueEnum;
 use coronet_lsm::CompactionPolicy;
-use coronet_net::text::format_millis_setting;
 use coronet_server::node::normalize_policy;
+use coronet_text::format_millis_setting;
 
 use super::LabError;
 use super::args::GridArgs;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use coronet_net::codec::TracedOp;
-use coronet_net::text::format_millis_setting;
+use coronet_text::format_millis_setting;
 
 use super::Trace;
 use crate::common::html::Table;

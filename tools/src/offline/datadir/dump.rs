@@ -5,7 +5,6 @@ use std::path::Path;
 
 use coronet_lsm::env::PAGE_BYTES;
 use coronet_lsm::inspect::Finding;
-use coronet_net::text::format_count;
 use coronet_ring::gossip::member::{Member, MemberStatus};
 use coronet_ring::gossip::snapshot::Snapshot;
 use coronet_ring::keyspace::KeyspaceDefinition;
@@ -13,6 +12,7 @@ use coronet_ring::{Conflicts, PlacementTable, Topology};
 use coronet_server::data_dir::migrate::Converted;
 use coronet_server::data_dir::{FileError, Identity};
 use coronet_server::inspect::{Content, FileKind};
+use coronet_text::format_count;
 use serde::Serialize;
 
 use super::engine::has_only_zeros;

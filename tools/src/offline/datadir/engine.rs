@@ -10,7 +10,7 @@ use coronet_lsm::inspect::{
     check_segment_contents, check_segment_order, check_table,
 };
 use coronet_lsm::{KeyspaceId, Seq, TableId, TableUid};
-use coronet_net::text::format_count;
+use coronet_text::format_count;
 
 use super::report::{Report, list_entries};
 

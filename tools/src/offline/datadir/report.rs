@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anstream::eprintln;
 use coronet_lsm::inspect::Finding;
-use coronet_net::text::{format_bytes, format_count};
+use coronet_text::{format_bytes, format_count};
 use serde::Serialize;
 
 use crate::common::exit::Exit;

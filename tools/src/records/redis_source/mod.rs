@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use coronet_net::TypedValue;
-use coronet_net::text::format_bytes;
 use coronet_ring::data_types::MAX_TYPED_BYTES;
+use coronet_text::format_bytes;
 use indicatif::ProgressBar;
 use redis::{FromRedisValue, Pipeline, RedisResult, pipe};
 

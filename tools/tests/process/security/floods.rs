@@ -2,7 +2,7 @@
 
 use std::net::TcpStream;
 
-use coronet_net::peer::HandshakeError;
+use coronet_peer::HandshakeError;
 use coronet_ring::NodeId;
 use coronet_server::security::FairQueue;
 

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use coronet_net::peer::{Frame, FrameKind, HandshakeError, PeerHandshake};
+use coronet_peer::{Frame, FrameKind, HandshakeError, PeerHandshake};
 use coronet_ring::{Epoch, Incarnation, NodeId};
 use coronet_server::data_dir::Identity;
 use coronet_server::node::access::NodeName;

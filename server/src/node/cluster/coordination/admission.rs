@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_net::peer::PeerMessage;
-use coronet_net::peer::record::Record;
+use coronet_peer::PeerMessage;
+use coronet_peer::record::Record;
 use coronet_ring::rpc::{CallKind, ReplicaError};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId, PartitionMap};
 

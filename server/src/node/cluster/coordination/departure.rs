@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_ring::NodeId;
 use coronet_ring::rpc::{ReplicaError, Reply};
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::node::overload::transit;
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::Replication;
 use coronet_ring::consensus::{Proposer, World};

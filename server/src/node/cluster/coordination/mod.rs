@@ -40,7 +40,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::{PeerHandshake, PeerMessage};
+use coronet_peer::{PeerHandshake, PeerMessage};
 use coronet_ring::rpc::Reply;
 use coronet_ring::{Cycle, Micros, NodeId, PartitionMap};
 

@@ -74,7 +74,7 @@ pub enum RpcPurpose {
 }
 
 impl RpcPurpose {
-    /// `Some` for each call that can have a [disguised reply](coronet_net::peer::identify_reply).
+    /// `Some` for each call that can have a [disguised reply](coronet_peer::identify_reply).
     pub(super) fn find_call_kind(&self) -> Option<CallKind> {
         match self {
             RpcPurpose::Request { kind, .. } | RpcPurpose::AntiEntropy(SessionRpc { kind, .. }) => {

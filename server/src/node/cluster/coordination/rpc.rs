@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::record::{Answer, Record, RecordAction};
-use coronet_net::peer::{PeerMessage, identify_reply};
+use coronet_peer::record::{Answer, Record, RecordAction};
+use coronet_peer::{PeerMessage, identify_reply};
 use coronet_probe::Promotion;
 use coronet_ring::rpc::step::EncodedStep;
 use coronet_ring::rpc::{Call, CallKind, Durability, ReplicaError, Reply};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::PeerMessage;
 use coronet_net::report::{ClockOffset, ClockStatus};
+use coronet_peer::PeerMessage;
 use coronet_ring::time::{ClockMessage, ClusterClock, MAX_OFFSET_MICROS, TimeBase};
 use coronet_ring::{CoreId, NodeId};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget};
 use coronet_ring::gossip::identity::UNKNOWN_ADDRESS;
 use coronet_ring::gossip::message::Message;

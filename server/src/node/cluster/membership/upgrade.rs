@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_net::peer::PeerMessage;
 use coronet_net::report::{NodeRelease, VersionStatus};
+use coronet_peer::PeerMessage;
 use coronet_ring::topology::{ClusterVersion, VersionRaise};
 use coronet_ring::upgrade::{Announcement, Upgrade};
 use coronet_ring::{NodeId, Topology};
@@ -152,7 +152,15 @@ impl UpgradeDriver {
     }
 
     pub fn build_status(&self, members: &Members) -> VersionStatus {
-        let describe = |node| Some(NodeRelease::new(node, self.upgrade.announcement(node)?));
+        let describe = |node: NodeId| {
+            let announced = self.upgrade.announcement(node)?;
+            Some(NodeRelease {
+                node: node.to_string(),
+                release: announced.release.name.clone(),
+                supported_version: announced.release.supported.0,
+                pledged_version: announced.pledged.0,
+            })
+        };
         let nodes = members.iter().filter_map(|member| describe(member.id));
         VersionStatus::new(self.upgrade.version(), nodes.collect())
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::{HandshakeError, PeerHandshake, SettingsDigest};
+use coronet_peer::{HandshakeError, PeerHandshake, SettingsDigest};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::gossip::member::{Member, MemberVersion};
 use coronet_ring::gossip::runs::Runs;

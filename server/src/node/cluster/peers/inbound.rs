@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_ring::NodeId;
 use coronet_ring::rpc::{ReplicaError, Reply};
 

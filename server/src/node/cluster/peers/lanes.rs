@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::record::Answer;
-use coronet_net::peer::{LinkEnds, PeerHandshake};
+use coronet_peer::record::Answer;
+use coronet_peer::{LinkEnds, PeerHandshake};
 use coronet_ring::{NodeId, PartitionId};
 
 use super::inbound::{InboundRequest, InboundRequests};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::{
+use coronet_peer::{
     Batch, Credit, FrameKind, HANDSHAKE_VERSION, PeerMessage, begin_frame, finish_frame,
 };
 use coronet_probe::{Bug, seeded};

@@ -1,6 +1,6 @@
 //! The body of a frame that refuses a handshake.
 
-use coronet_net::peer::HandshakeError;
+use coronet_peer::HandshakeError;
 use coronet_ring::NodeId;
 use coronet_ring::bytes::Reader;
 use thiserror::Error;

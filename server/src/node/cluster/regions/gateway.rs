@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use coronet_net::ErrorCode;
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_ring::rpc::{Call, ReplicaError, Reply};
 use coronet_ring::{KeyspaceId, NodeId};
 

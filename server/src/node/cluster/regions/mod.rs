@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_net::ErrorCode;
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_ring::bytes::Reader;
 use coronet_ring::collection::cycles::Cycles;
 use coronet_ring::region::message::{RegionState, RelayReport};

@@ -37,7 +37,7 @@ mod transfer;
 
 use coronet_net::ErrorCode;
 use coronet_net::codec::StatsReply;
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_ring::collection::cycles::Progress;
 use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{CoreId, Horizon, KeyspaceId, NodeId, PartitionMap};

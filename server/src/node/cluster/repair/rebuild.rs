@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use coronet_net::text::format_count;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::session::{Pull, Witnesses};
 use coronet_ring::{Hlc, PartitionId, PartitionMap, Subpartition};
+use coronet_text::format_count;
 
 use super::copies::{Copies, CopyBatch, PartitionCopy, pick_spread};
 use crate::node::cluster::membership::{Members, is_comparable};

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use coronet_front_end::is_database;
 use coronet_net::codec::KeyspaceAction;
-use coronet_net::front_end::is_database;
 use coronet_ring::KeyspaceId;
 use coronet_ring::keyspace::KeyspaceDefinition;
 

@@ -8,9 +8,9 @@ use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::codec::{Credentials, Request};
 use coronet_net::report::ReportKind;
-use coronet_net::text::KeyMask;
 use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::{KeyspaceId, NodeId};
+use coronet_text::KeyMask;
 
 use super::connection::Connection;
 use super::known_users::KnownUsers;
@@ -252,7 +252,7 @@ impl<E: NodeEnv> AccessControl<E> {
         };
         let describe = || {
             describe_request(
-                KeyMask { secret, keyspace: &keyspaces.format_name(keyspace) },
+                KeyMask { secret: secret.bytes, keyspace: &keyspaces.format_name(keyspace) },
                 request,
             )
         };

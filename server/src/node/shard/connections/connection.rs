@@ -2,9 +2,9 @@
 
 use std::task::Waker;
 
+use coronet_front_end::FrontEnd;
 use coronet_lsm::env::Nanos;
 use coronet_net::frame::PartialFrame;
-use coronet_net::front_end::FrontEnd;
 use coronet_net::{ErrorCode, ReplyHeader};
 
 use super::access::{ClientSession, PendingLogin};

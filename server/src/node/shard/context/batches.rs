@@ -2,7 +2,7 @@
 
 use std::cell::RefMut;
 
-use coronet_net::peer::record::Answer;
+use coronet_peer::record::Answer;
 use coronet_probe::Promotion;
 use coronet_ring::PartitionId;
 use coronet_ring::rpc::Reply;

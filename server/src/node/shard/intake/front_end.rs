@@ -1,9 +1,9 @@
 //! Connections of HTTP and Redis clients, which a [`FrontEnd`] translates to the binary protocol.
 
+use coronet_front_end::script::NodeScripts;
+use coronet_front_end::view::Topic;
+use coronet_front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_lsm::env::Nanos;
-use coronet_net::front_end::script::NodeScripts;
-use coronet_net::front_end::view::Topic;
-use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 
 use super::Intake;
 use crate::node::message::RespNews;

@@ -23,8 +23,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use coronet_front_end::FrontEndProtocol;
 use coronet_lsm::env::Nanos;
-use coronet_net::front_end::FrontEndProtocol;
 
 use crate::node::access::ClientOrigin;
 use crate::node::counters::{add, count};

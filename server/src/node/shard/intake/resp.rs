@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coronet_front_end::FrontEnd;
+use coronet_front_end::script::ScriptCache;
+use coronet_front_end::view::{CommandCounts, Figures, KeySample, NodeView, Refusals};
 use coronet_lsm::env::Nanos;
-use coronet_net::front_end::FrontEnd;
-use coronet_net::front_end::script::ScriptCache;
-use coronet_net::front_end::view::{CommandCounts, Figures, KeySample, NodeView, Refusals};
 use coronet_ring::topology::ClusterVersion;
 
 use crate::node::NodeEnv;

@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use coronet_front_end::find_database;
+use coronet_front_end::view::KeySample;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_lsm::{ScanOptions, ScanRange};
-use coronet_net::front_end::find_database;
-use coronet_net::front_end::view::KeySample;
 use coronet_ring::leaves::LeafSet;
 use coronet_ring::{Expiry, ObjectRef, PartitionId, select_visible};
 

@@ -29,7 +29,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::record::Answer;
+use coronet_peer::record::Answer;
 use coronet_ring::rpc::{Call, Durability, MAX_MONOTONIC_INLINE_BYTES, ReplicaError, Reply};
 
 use crate::node::keyspaces::{LINEARIZABLE, STORED_VERSION};

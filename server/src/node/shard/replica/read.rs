@@ -5,7 +5,7 @@ use std::rc::Rc;
 use crate::node::overload::transit;
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
-use coronet_net::peer::record::Answer;
+use coronet_peer::record::Answer;
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::collection::collected::CollectedDots;

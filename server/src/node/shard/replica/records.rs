@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use coronet_lsm::PrefetchedGroup;
-use coronet_net::peer::record::{Answer, Record, RecordAction};
+use coronet_peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, Promotion, seeded};
 use coronet_ring::causality::replacement::Base;
 use coronet_ring::rpc::ReplicaError;

@@ -5,8 +5,8 @@
 use std::rc::Rc;
 
 use crate::node::request::Order;
+use coronet_front_end::KeyOrder;
 use coronet_net::codec::Request;
-use coronet_net::front_end::KeyOrder;
 use coronet_net::{ErrorCode, Quorum};
 use coronet_ring::KeyspaceId;
 use coronet_ring::rpc::operation::{Operation, Write};

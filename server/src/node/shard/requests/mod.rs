@@ -31,8 +31,8 @@ mod write;
 
 use std::rc::Rc;
 
+use coronet_front_end::KeyOrder;
 use coronet_lsm::env::Nanos;
-use coronet_net::front_end::KeyOrder;
 use coronet_ring::KeyspaceId;
 
 use crate::node::counters::count;

@@ -7,9 +7,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
+use coronet_front_end::is_database;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CompactionPolicy, Engine, Keyspace, KeyspaceOptions, Millis, ScanOptions};
-use coronet_net::front_end::is_database;
 use coronet_net::{ErrorCode, Quorum, RequestHeader};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::resolve::Conflicts;

@@ -9,11 +9,11 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use coronet_lsm::{Engine, Error, Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
-use coronet_net::text::format_count;
 use coronet_probe::{Mark, mark};
 use coronet_ring::causality::garbage::has_garbage;
 use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::{ObjectRef, PartitionId};
+use coronet_text::format_count;
 
 use super::dots::Dots;
 use super::garbage::{CANDIDATES, GarbageIndex, ObjectStamp};

@@ -12,6 +12,7 @@ use coronet_lsm::env::{Env, TaskClass};
 use coronet_net::codec::ClusterRequest;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::snapshot;
+use coronet_ring::placement::rebalance_table;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, KeyspaceId, NodeId, PlacedNode, Replication, Subpartition, Topology};
 use coronet_sim::SimEnv;
@@ -111,7 +112,7 @@ impl Operator {
         if nodes == placement.nodes() {
             return None;
         }
-        let target = placement.rebalance(Epoch(placement.epoch().0 + 1), nodes).ok()?;
+        let target = rebalance_table(placement, Epoch(placement.epoch().0 + 1), nodes).ok()?;
         self.lost.extend(&lost);
         Some(Command::Begin { target, lost, counts: [].into() })
     }

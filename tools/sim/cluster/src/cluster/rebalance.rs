@@ -12,6 +12,7 @@ use coronet_lsm::env::{Env, TaskClass};
 use coronet_net::codec::{ClusterRequest, Request};
 use coronet_ring::gossip::snapshot;
 use coronet_ring::keyspace::ReplicaCounts;
+use coronet_ring::placement::rebalance_table;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, KeyspaceId, PlacedNode, PlacementTable, Topology};
 use coronet_sim::{Rng, SimEnv};
@@ -87,7 +88,7 @@ fn plan_change(table: &PlacementTable, goal: Goal, rng: &mut Rng) -> Option<Comm
         let count = table.subpartition_count() << rng.range(1, 3);
         table = table.split_into(count.min(MAX_SUBPARTITIONS)).ok()?;
     }
-    let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes).ok()?;
+    let target = rebalance_table(&table, Epoch(table.epoch().0 + 1), nodes).ok()?;
     Some(Command::Begin { target, lost: BTreeSet::new(), counts })
 }
 

@@ -5,11 +5,11 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use coronet_front_end::FrontEndProtocol;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{
     AdminRequest, GetReply, ListBody, ListPage, Request, StatsReply, TopologyReply,
 };
-use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{Consistency, Op, Quorum, QuorumMode, ReplyFlags, RequestHeader, Status};
 
 use coronet_ring::{CoreId, KeyspaceId};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use coronet_ring::placement::{count_moves, measure_balance};
 use coronet_ring::{NodeId, PlacementTable};
 
 use super::node::GossipNode;
@@ -52,7 +53,7 @@ pub fn find_disagreement(
 }
 
 pub fn find_placement_violations(placement: &PlacementTable) -> Vec<String> {
-    let balance = placement.measure_balance();
+    let balance = measure_balance(placement);
     let mut found = Vec::new();
     if balance.max_quota_gap > MAX_OFF_QUOTA {
         found.push(format!(
@@ -76,7 +77,7 @@ pub fn find_placement_violations(placement: &PlacementTable) -> Vec<String> {
 
 /// `new` differs from `old` by one added or removed node.
 pub fn find_change_violations(old: &PlacementTable, new: &PlacementTable) -> Vec<String> {
-    let moves = old.count_moves_to(new);
+    let moves = count_moves(old, new);
     // Only the replicas of that node need to move, and some more to separate racks.
     let share = moves.replicas / old.nodes().len().min(new.nodes().len()).max(1) + 1;
     let max_moves = 2 * share + old.nodes().len();

@@ -1,5 +1,6 @@
 //! Changes of the placement while nodes gossip.
 
+use coronet_ring::placement::rebalance_table;
 use coronet_ring::placement::table::PlacedNode;
 use coronet_ring::{Epoch, PlacementTable, Topology};
 
@@ -46,7 +47,7 @@ impl World {
         old: &PlacementTable,
         nodes: Vec<PlacedNode>,
     ) -> Option<PlacementTable> {
-        match old.rebalance(Epoch(old.epoch().0 + 1), nodes) {
+        match rebalance_table(old, Epoch(old.epoch().0 + 1), nodes) {
             Ok(new) => {
                 self.report.violations.extend(check::find_placement_violations(&new));
                 if let Some(node) = self.draw_node() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
 use coronet_ring::leaves::LeafSet;
+use coronet_ring::placement::create_table;
 use coronet_ring::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::RelayRequest;
@@ -27,7 +28,7 @@ pub const SUCCESSOR: NodeId = OTHER_NODE;
 
 pub fn place_all_partitions(id: NodeId, epoch: Epoch) -> PlacementTable {
     let nodes = vec![PlacedNode { id, rack: "rack".to_owned(), weight: 1 }];
-    PlacementTable::create(epoch, build_config(1).partitions, 1, nodes).unwrap()
+    create_table(epoch, build_config(1).partitions, 1, nodes).unwrap()
 }
 
 pub fn place_on_node() -> Topology {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use coronet_front_end::FrontEndProtocol;
 use coronet_net::codec::{Hello, Request};
-use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{ErrorCode, Status};
 use coronet_ring::CoreId;
 use coronet_server::node::ConnKind;

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::record::{Record, RecordAction};
+use coronet_peer::record::{Record, RecordAction};
 use coronet_probe::{Bug, Mark, Watch};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::leaves::Contribution;
+use coronet_ring::placement::create_table;
 use coronet_ring::rpc::{Call, Durability, ReplicaError, Reply};
 use coronet_ring::{
-    Actor, Cycle, Dot, Epoch, Hlc, KeyspaceId, ObjectRef, PartitionId, PlacedNode, PlacementTable,
-    Topology, key_hash,
+    Actor, Cycle, Dot, Epoch, Hlc, KeyspaceId, ObjectRef, PartitionId, PlacedNode, Topology,
+    key_hash,
 };
 use coronet_server::node::{ControlMessage, CoreMessage, ShardConfig};
 use coronet_sim::Rng;
@@ -36,7 +37,7 @@ fn start_node_with_summaries() -> (TestNode, Topology) {
     let node = TestNode::with(ShardConfig { replicas: 3, ..build_config(1) });
     let nodes =
         [NODE, SUCCESSOR].map(|id| PlacedNode { id, rack: format!("rack {id}"), weight: 1 });
-    let table = PlacementTable::create(Epoch(1), build_config(1).partitions, 2, nodes.into());
+    let table = create_table(Epoch(1), build_config(1).partitions, 2, nodes.into());
     let replicated = Topology::first(table.unwrap());
     publish_topology(&node, &replicated);
     node.tick_after(Duration::from_millis(50));

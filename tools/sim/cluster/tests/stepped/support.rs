@@ -5,13 +5,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coronet_front_end::FrontEndProtocol;
 use coronet_lsm::Options;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{Hello, PutBody, Request, StatsReply};
-use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{Op, ParseOutcome, ReplyFrame, ReplyHeader, RequestHeader, Status};
 use coronet_ring::gossip::state::Gossip;
 use coronet_ring::keyspace::KeyspaceDefinition;
+use coronet_ring::placement::create_table;
 use coronet_ring::placement::table::PlacedNode;
 use coronet_ring::rpc::{Call, ClientWrite, Durability, Preface, ReplicaError, Reply};
 use coronet_ring::{
@@ -86,7 +87,7 @@ pub fn build_definition(name: &str, version: u64, options: &[(&str, &str)]) -> C
 /// Places all partitions on [`NODE`] and [`OTHER_NODE`], each in its own rack.
 pub fn place_on_both(epoch: Epoch, replicas: u8) -> PlacementTable {
     let nodes = [NODE, OTHER_NODE].map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
-    PlacementTable::create(epoch, build_config(1).partitions, replicas, nodes.into()).unwrap()
+    create_table(epoch, build_config(1).partitions, replicas, nodes.into()).unwrap()
 }
 
 pub struct TestNode {
@@ -171,7 +172,7 @@ impl TestNode {
     pub fn pretend_replicas(&self) {
         let nodes = [NODE, OTHER_NODE, NodeId(102)];
         let placed = nodes.map(|id| PlacedNode { id, rack: format!("rack {id}"), weight: 1 });
-        let table = PlacementTable::create(Epoch(1), self.config.partitions, 3, placed.into());
+        let table = create_table(Epoch(1), self.config.partitions, 3, placed.into());
         let member = |node| MemberView { node, is_reachable: true, latency_class: 0 };
         let view = PlacementView {
             topology: Some(Arc::new(Topology::first(table.unwrap()))),

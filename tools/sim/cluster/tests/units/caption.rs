@@ -1,7 +1,7 @@
-use coronet_net::peer::Batch;
-use coronet_net::peer::PeerMessage;
-use coronet_net::peer::begin_batch;
-use coronet_net::peer::finish_frame;
+use coronet_peer::Batch;
+use coronet_peer::PeerMessage;
+use coronet_peer::begin_batch;
+use coronet_peer::finish_frame;
 use coronet_ring::rpc::Reply;
 use coronet_sim_cluster::caption::*;
 

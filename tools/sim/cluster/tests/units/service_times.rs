@@ -1,4 +1,4 @@
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_ring::Cycle;
 use coronet_ring::PartitionId;
 use coronet_ring::rpc::Call;

@@ -1,7 +1,7 @@
 //! The records of other nodes, from their arrival until a data core has answered them.
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::record::Record;
+use coronet_peer::record::Record;
 use coronet_ring::{NodeId, PartitionMap};
 
 use super::slab::Slab;

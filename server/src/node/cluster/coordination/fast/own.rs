@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::node::overload::transit;
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::record::Answer;
+use coronet_peer::record::Answer;
 use coronet_probe::{Mark, Promotion, mark};
 use coronet_ring::{Micros, NodeId};
 

@@ -3,7 +3,7 @@
 //! That has the effect of a slow link to the reporting replica. Of two writes that collide on three
 //! replicas, only the one that is later at the third then takes a second step.
 
-use coronet_net::peer::PeerMessage;
+use coronet_peer::PeerMessage;
 use coronet_ring::rpc::Reply;
 use coronet_ring::{Hlc, Micros, ObjectRef};
 

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::ChangeFormat;
-use coronet_net::peer::record::{Answer, Record, RecordAction};
+use coronet_peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::LATE_RESPONSE_TIMEOUT;
 use coronet_ring::quorum::{AckSummary, Peer, ReplicaSet};

@@ -2,9 +2,7 @@
 
 use std::fmt::Display;
 
-use coronet_net::peer::{
-    FrameKind, HandshakeError, PeerHandshake, SettingsDigest, peer_version_of,
-};
+use coronet_peer::{FrameKind, HandshakeError, PeerHandshake, SettingsDigest, peer_version_of};
 use coronet_ring::gossip::member::Member;
 use coronet_ring::{NodeId, Topology};
 
@@ -296,9 +294,10 @@ mod tests {
     use std::time::Duration;
 
     use coronet_lsm::env::Nanos;
+    use coronet_ring::placement::create_table;
     use coronet_ring::topology::ClusterVersion;
     use coronet_ring::upgrade::{Release, Upgrade};
-    use coronet_ring::{Epoch, PlacedNode, PlacementTable};
+    use coronet_ring::{Epoch, PlacedNode};
 
     use super::super::tests::{new_links, pass_output};
     use super::*;
@@ -363,7 +362,7 @@ mod tests {
             here.connect(conn, ConnKind::Dialed(dial.id), now);
             there.connect(conn, ConnKind::Peer, now);
             assert_eq!([pass(&mut here, &mut there), pass(&mut there, &mut here)], [6; 2]);
-            here.send(NodeId(2), &coronet_net::peer::PeerMessage::Gossip(Vec::new()));
+            here.send(NodeId(2), &coronet_peer::PeerMessage::Gossip(Vec::new()));
             there.tick(now, 0);
             assert_eq!([pass(&mut here, &mut there), pass(&mut there, &mut here)], [common; 2]);
         }
@@ -372,7 +371,7 @@ mod tests {
     #[test]
     fn raised_cluster_closes_and_refuses_links_to_an_earlier_release() {
         let node = PlacedNode { id: NodeId(1), rack: "a".to_owned(), weight: 1 };
-        let first = Topology::first(PlacementTable::create(Epoch(1), 4, 1, vec![node]).unwrap());
+        let first = Topology::first(create_table(Epoch(1), 4, 1, vec![node]).unwrap());
         let upgrade = Upgrade::new(NodeId(1), Release::this(), Some(ClusterVersion::NEWEST));
         let (mut here, mut old) = (new_links(7, 1), new_links(7, 2));
         (here.handshake.min_version, old.handshake.min_version) = (7, 7);

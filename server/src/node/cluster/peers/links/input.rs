@@ -2,7 +2,7 @@
 
 use coronet_net::ParseOutcome;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
-use coronet_net::peer::{Batch, Credit, Frame, FrameKind, LinkEnds, PeerHandshake, PeerMessage};
+use coronet_peer::{Batch, Credit, Frame, FrameKind, LinkEnds, PeerHandshake, PeerMessage};
 use coronet_ring::{CoreId, NodeId};
 
 use super::{LinkEvent, PeerLinks};

@@ -22,8 +22,8 @@ mod timeout;
 use std::collections::{BTreeMap, VecDeque};
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::record::Answer;
-use coronet_net::peer::{LinkEnds, PeerHandshake, PeerMessage};
+use coronet_peer::record::Answer;
+use coronet_peer::{LinkEnds, PeerHandshake, PeerMessage};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::NodeId;
 use coronet_ring::rpc::ReplicaError;
@@ -374,7 +374,7 @@ impl PeerLinks {
 #[cfg(test)]
 mod tests {
     use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
-    use coronet_net::peer::Credit;
+    use coronet_peer::Credit;
     use coronet_ring::rpc::Call;
     use coronet_ring::rpc::Durability;
     use coronet_ring::{Epoch, Incarnation, PartitionId};

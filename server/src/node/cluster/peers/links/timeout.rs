@@ -88,7 +88,7 @@ impl PeerLinks {
 
 #[cfg(test)]
 mod tests {
-    use coronet_net::peer::PeerMessage;
+    use coronet_peer::PeerMessage;
     use coronet_ring::rpc::Call;
 
     use super::super::tests::{build_request, new_links, pass_output};

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use coronet_net::front_end::{FrontEndConfig, FrontEndProtocol, ReadContext};
+use coronet_front_end::{FrontEndConfig, FrontEndProtocol, ReadContext};
 
 use super::super::timeouts::check_timeouts;
 use super::*;

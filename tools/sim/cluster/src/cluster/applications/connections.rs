@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
+use coronet_front_end::FrontEndProtocol;
 use coronet_lsm::env::Env;
 use coronet_net::client::Client;
 use coronet_net::client::host::run_on;
-use coronet_net::front_end::FrontEndProtocol;
 use coronet_server::node::ConnKind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 

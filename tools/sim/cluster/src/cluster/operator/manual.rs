@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use coronet_net::Status;
+use coronet_ring::placement::rebalance_table;
 use coronet_ring::topology::Command;
 use coronet_ring::topology::log::RefoundRequest;
 use coronet_ring::{Epoch, NodeId, PlacedNode, Topology};
@@ -23,7 +24,7 @@ pub(super) fn list_running_nodes(site: &Site) -> Vec<PlacedNode> {
 
 /// `coronet cluster commit`, with `--remove` for all but `nodes`.
 pub(super) fn plan_change(known: &Topology, nodes: Vec<PlacedNode>) -> Option<Command> {
-    let target = known.table().rebalance(Epoch(known.table().epoch().0 + 1), nodes).ok()?;
+    let target = rebalance_table(known.table(), Epoch(known.table().epoch().0 + 1), nodes).ok()?;
     let lost = known.nodes().into_iter().filter(|node| target.node(*node).is_none()).collect();
     Some(Command::Begin { target, lost, counts: [].into() })
 }

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use coronet_front_end::FrontEndProtocol;
 use coronet_lsm::env::Env;
 use coronet_net::client::host::run_on;
 use coronet_net::client::{self, Client, ClientError, RequestOptions, Sibling};
-use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{Mutation, QuorumMode, TypedValue};
 use coronet_ring::keyspace::DEFAULT_NAME;
 use coronet_server::node::ConnKind;

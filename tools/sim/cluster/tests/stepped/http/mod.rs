@@ -5,7 +5,7 @@ mod monitoring;
 use std::time::Duration;
 
 use crate::stepped::support::{Conn, TestNode};
-use coronet_net::front_end::FrontEndProtocol;
+use coronet_front_end::FrontEndProtocol;
 use coronet_server::node::ConnKind;
 
 const HTTP: ConnKind = ConnKind::FrontEnd(FrontEndProtocol::Http);

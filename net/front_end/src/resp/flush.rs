@@ -1,0 +1,125 @@
+//! FLUSHDB and FLUSHALL: lists a page of keys, deletes them, and continues with the next page.
+//!
+//! Each node deletes all keys, also for a cluster client, which may not know all nodes.
+
+use coronet_ring::KeyspaceId;
+use coronet_ring::consensus::Condition;
+use coronet_wire::codec::{ListBody, ListPage, Request};
+use coronet_wire::limits::MAX_LIST_PAGE_ENTRIES;
+use coronet_wire::{ErrorCode, Op, ReplyFrame, Status};
+
+use super::errors::{describe_invalid_reply, format_error};
+use super::key_writes::KeyWrites;
+use super::reply::Encoder;
+use super::requests::Requests;
+use crate::KeyOrder;
+
+const MAX_PENDING_DELETIONS: usize = 128;
+
+#[derive(Debug)]
+pub(super) struct FlushTask {
+    /// Never empty; the last one is being emptied. Only the first must exist.
+    databases: Vec<(KeyspaceId, Option<KeyOrder>)>,
+    /// The keys of the page whose deletion has not started.
+    keys: Vec<Vec<u8>>,
+    key_bytes: usize,
+    /// Of the next page; empty at the start, and after the last one.
+    cursor: Vec<u8>,
+    pending_deletions: usize,
+    writes: KeyWrites,
+    error: Option<String>,
+}
+
+impl FlushTask {
+    pub(super) fn new(databases: Vec<(KeyspaceId, Option<KeyOrder>)>) -> Self {
+        FlushTask {
+            databases,
+            keys: Vec::new(),
+            key_bytes: 0,
+            cursor: Vec::new(),
+            pending_deletions: 0,
+            writes: KeyWrites::default(),
+            error: None,
+        }
+    }
+
+    fn select_database(&self, requests: &mut Requests<'_>) -> Option<KeyOrder> {
+        let (keyspace, order) = *self.databases.last()?;
+        requests.keyspace = keyspace;
+        order
+    }
+
+    pub(super) fn collected_bytes(&self) -> usize {
+        self.key_bytes
+    }
+
+    pub(super) fn request_page(&self, id: u64, requests: &mut Requests<'_>) {
+        self.select_database(requests);
+        let cursor = &self.cursor;
+        let list = ListBody { page_limit: MAX_LIST_PAGE_ENTRIES, credit: 1, prefix: &[], cursor };
+        requests.send_request(id, &Request::List(list));
+    }
+
+    /// `part`: the position of the request's id among those of the command. Returns true if the
+    /// command is complete.
+    pub(super) fn on_reply(
+        &mut self,
+        part: usize,
+        reply: &ReplyFrame<'_>,
+        requests: &mut Requests<'_>,
+    ) -> bool {
+        let id = reply.header.request_id;
+        self.writes.record_reply(reply);
+        let has_next = self.databases.len() > 1;
+        let is_absent =
+            has_next && reply.header.status == Status::Error(ErrorCode::UnknownKeyspace);
+        if is_absent {
+            self.cursor.clear();
+        } else if let Status::Error(code) = reply.header.status {
+            self.error.get_or_insert_with(|| format_error(code, reply.body));
+        }
+        if reply.header.op != Op::List.to_u8() {
+            self.pending_deletions -= 1;
+            self.delete_next_key(id, requests);
+        } else if self.error.is_none() && !is_absent {
+            self.add_page(reply.body);
+            (id..).take(MAX_PENDING_DELETIONS).for_each(|id| self.delete_next_key(id, requests));
+        }
+        let has_more = has_next || !self.cursor.is_empty();
+        if self.pending_deletions == 0 && self.error.is_none() && has_more {
+            self.databases.pop_if(|_| self.cursor.is_empty());
+            self.request_page(id - part as u64, requests);
+            return false;
+        }
+        self.pending_deletions == 0
+    }
+
+    fn add_page(&mut self, body: &[u8]) {
+        match ListPage::decode(body) {
+            Ok(page) => {
+                self.keys = page.entries().map(|entry| entry.key.to_vec()).collect();
+                self.key_bytes = self.keys.iter().map(Vec::len).sum();
+                self.cursor = page.cursor().to_vec();
+            }
+            Err(error) => self.error = Some(describe_invalid_reply(error)),
+        }
+    }
+
+    fn delete_next_key(&mut self, id: u64, requests: &mut Requests<'_>) {
+        if let Some(key) = self.keys.pop().filter(|_| self.error.is_none()) {
+            self.pending_deletions += 1;
+            self.key_bytes -= key.len();
+            match self.select_database(requests) {
+                Some(order) => requests.send_delete_if(id, &key, Condition::Always, order.w),
+                None => requests.send_delete(id, &key),
+            }
+        }
+    }
+
+    pub(super) fn write_reply(&self, encoder: &mut Encoder<'_>) {
+        match &self.error {
+            Some(error) => self.writes.write_error(error, encoder),
+            None => encoder.write_simple("OK"),
+        }
+    }
+}

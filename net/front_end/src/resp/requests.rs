@@ -1,0 +1,159 @@
+//! Encodes the binary-protocol requests of Redis commands.
+
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
+use coronet_ring::{Expiry, KeyspaceId};
+use coronet_wire::codec::{DeleteBody, PutBody, Request, SelectiveGet};
+use coronet_wire::{
+    FrameSource, Op, ParseOutcome, Quorum, RequestFlags, RequestFrame, RequestHeader,
+};
+
+use super::MAX_COMMAND_REQUESTS;
+use super::command::Timeout;
+use crate::TokenSource;
+
+/// Appends requests to the frames for the node.
+#[derive(Debug)]
+pub(super) struct Requests<'a> {
+    pub(super) frames: &'a mut Vec<u8>,
+    pub(super) tokens: &'a mut TokenSource,
+    /// Microseconds since the Unix epoch.
+    pub(super) now: u64,
+    pub(super) is_explained: bool,
+    pub(super) passes_lifetimes: bool,
+    pub(super) keyspace: KeyspaceId,
+}
+
+impl Requests<'_> {
+    fn build_header(&self, op: Op, id: u64) -> RequestHeader {
+        let flags = if self.is_explained { RequestFlags::EXPLAIN } else { RequestFlags::NONE };
+        RequestHeader { flags, keyspace: self.keyspace, ..RequestHeader::new(op, id) }
+    }
+
+    pub(super) fn send_request(&mut self, id: u64, request: &Request<'_>) {
+        request.encode_without_checksum(&self.build_header(request.op(), id), None, self.frames);
+    }
+
+    /// Reads the siblings that the keyspace's policy makes visible.
+    pub(super) fn send_get(&mut self, id: u64, key: &[u8], r: Quorum) {
+        let request = Request::Get { key };
+        let header = RequestHeader { r, ..self.build_header(request.op(), id) };
+        request.encode_without_checksum(&header, None, self.frames);
+    }
+
+    /// Reads each key with the id of its position, except for the empty one.
+    pub(super) fn send_gets(&mut self, first_id: u64, keys: &[&[u8]]) {
+        for (id, key) in (first_id..).zip(keys).filter(|(_, key)| !key.is_empty()) {
+            self.send_get(id, key, Quorum::DEFAULT);
+        }
+    }
+
+    /// Drops the requests that the node has not taken yet of the command with the request `id`.
+    /// Returns their number.
+    #[cold]
+    pub(super) fn withdraw_requests(&mut self, id: u64) -> usize {
+        let all = std::mem::take(self.frames);
+        let (mut rest, mut count) = (all.as_slice(), 0);
+        while let Ok(ParseOutcome::Frame { frame, consumed }) =
+            RequestFrame::parse_from(FrameSource::ThisProcess, rest, u32::MAX)
+        {
+            match frame.header.request_id / MAX_COMMAND_REQUESTS == id / MAX_COMMAND_REQUESTS {
+                true => count += 1,
+                false => self.frames.extend_from_slice(&rest[..consumed]),
+            }
+            rest = &rest[consumed..];
+        }
+        self.frames.extend_from_slice(rest);
+        count
+    }
+
+    /// Reads at least the selected members or fields; with an empty selection, all.
+    pub(super) fn send_selective_get(&mut self, id: u64, key: &[u8], selection: &[u8]) {
+        let (header, get) = (&self.build_header(Op::Get, id), SelectiveGet { key, selection });
+        if get.has_valid_size() {
+            get.start_frame(header, self.frames).finish_without_checksum();
+        } else {
+            Request::Get { key: get.key }.encode_without_checksum(header, None, self.frames);
+        }
+    }
+
+    /// Reads a key, and waits until enough replicas have the result.
+    pub(super) fn send_monotonic_get(&mut self, id: u64, key: &[u8]) {
+        let mut header = self.build_header(Op::Get, id);
+        header.consistency.monotonic = true;
+        Request::Get { key }.encode_without_checksum(&header, None, self.frames);
+    }
+
+    pub(super) fn send_linearizable_get(&mut self, id: u64, key: &[u8]) {
+        let mut header = self.build_header(Op::Get, id);
+        header.flags.set(RequestFlags::LINEARIZABLE, true);
+        Request::Get { key }.encode_without_checksum(&header, None, self.frames);
+    }
+
+    /// The value is an encoded conditional write. With the default as `w`, a majority is enough.
+    pub(super) fn send_conditional(
+        &mut self,
+        id: u64,
+        put: PutBody<'_>,
+        expiry: Option<Timeout>,
+        w: Quorum,
+    ) {
+        let mut header = RequestHeader { w, ..self.build_header(Op::Put, id) };
+        header.flags.set(RequestFlags::LINEARIZABLE, true);
+        self.set_expiry(&mut header, expiry);
+        header.first_attempt = Some(self.now);
+        let request = Request::Put(put);
+        request.encode_without_checksum(&header, Some(&self.tokens.next()), self.frames);
+    }
+
+    pub(super) fn send_delete_if(&mut self, id: u64, key: &[u8], when: Condition<'_>, w: Quorum) {
+        let value = &ConditionalWrite::new(when, Action::Delete).encode();
+        self.send_conditional(id, PutBody { key, context: &[], value }, None, w);
+    }
+
+    /// Deletes all values, whatever `write.blind` says.
+    pub(super) fn send_delete(&mut self, id: u64, key: &[u8]) {
+        let options = WriteOptions { replace: true, ..WriteOptions::default() };
+        self.send_write(id, &Request::Delete(DeleteBody { key, context: &[] }), options);
+    }
+
+    pub(super) fn send_put(&mut self, id: u64, put: PutBody<'_>, options: WriteOptions) {
+        self.send_write(id, &Request::Put(put), options);
+    }
+
+    pub(super) fn send_mutation(&mut self, id: u64, body: PutBody<'_>, options: WriteOptions) {
+        self.send_write(id, &Request::Mutate(body), options);
+    }
+
+    fn send_write(&mut self, id: u64, request: &Request<'_>, options: WriteOptions) {
+        let mut header = self.build_header(request.op(), id);
+        header.w = options.w;
+        header.consistency.lww = options.replace;
+        self.set_expiry(&mut header, options.expiry);
+        header.first_attempt = Some(self.now);
+        header.flags.set(RequestFlags::TOUCH, options.is_touch);
+        header.flags.set(RequestFlags::IF_UNCHANGED, options.must_reserve);
+        request.encode_without_checksum(&header, Some(&self.tokens.next()), self.frames);
+    }
+
+    #[inline]
+    fn set_expiry(&self, header: &mut RequestHeader, timeout: Option<Timeout>) {
+        if let Some(Timeout { at, lifetime }) = timeout {
+            let lifetime = lifetime.filter(|_| self.passes_lifetimes);
+            header.expiry = Some(lifetime.map_or(at, Expiry));
+            header.flags.set(RequestFlags::LIFETIME, lifetime.is_some());
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct WriteOptions {
+    pub(super) w: Quorum,
+    /// `None` applies the keyspace's time to live.
+    pub(super) expiry: Option<Timeout>,
+    /// The touch first makes a reservation, if it needs one.
+    pub(super) must_reserve: bool,
+    /// Change only the expiry of what the context covers.
+    pub(super) is_touch: bool,
+    /// Also supersede the siblings outside the context.
+    pub(super) replace: bool,
+}

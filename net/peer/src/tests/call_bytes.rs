@@ -1,0 +1,566 @@
+//! Fixed bytes of the calls and replies that travel inside other messages, and of the records of
+//! the fast path. `tools/tests/releases/peer_bytes.rs` has those of their carriers.
+
+use std::time::Duration;
+
+use coronet_ring::bytes::Reader;
+use coronet_ring::causality::repetition::{Repetition, toggle_binding};
+use coronet_ring::causality::replacement::Base;
+use coronet_ring::causality::second_step::FirstStep;
+use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
+use coronet_ring::collection::collected::CollectedDots;
+use coronet_ring::consensus::{
+    Action, Batch, BatchStep, Condition, ConditionalWrite, RecordValue, ScriptAccess, ScriptCall,
+    ScriptForm,
+};
+use coronet_ring::data_types::Mutation;
+use coronet_ring::gossip::runs::Runs;
+use coronet_ring::leaves::{LeafSet, LeafSums};
+use coronet_ring::quorum::{AckSummary, QuorumMode, QuorumSize};
+use coronet_ring::rpc::inventory::{
+    GarbagePlaces, InventoryRequest, KeyspaceTotal, Totals, TotalsRequest,
+};
+use coronet_ring::rpc::listing::{Chunk, ChunkLimit, KeySummary, LeafKeysPage, PartitionKeys};
+use coronet_ring::rpc::operation::{Operation, PlainRules, Terms, Verdict, Write};
+use coronet_ring::rpc::register::{Content, Register};
+use coronet_ring::rpc::repair_log::LogPosition;
+use coronet_ring::rpc::step::{
+    EncodedStep, Extent, HandoverRequest, Promise, RegisterPage, Step, Wish,
+};
+use coronet_ring::rpc::sums::{LogPage, SumsRequest, SumsSnapshot};
+use coronet_ring::rpc::{
+    Advertisement, AppliedWrite, Call, CallKind, ClientWrite, Coordinated, Durability, Note,
+    Preface, PutOptions, PutRequest, Reply, RespAddress, WriteResult,
+};
+use coronet_ring::{
+    Actor, CausalContext, Conflicts, Cycle, Dot, Expiry, Hlc, KeyspaceId, NodeId, PartitionId,
+};
+use coronet_wire::codec::AdminRequest;
+
+use super::fixed_bytes::{pin_bytes, read_pinned_bytes};
+use crate::record::{Record, RecordAction};
+use crate::{PeerMessage, SettingsDigest, identify_reply};
+
+fn pin_message(name: &str, message: &PeerMessage) {
+    assert_eq!(PeerMessage::decode(&pin_bytes(name, &encode(message))).as_ref(), Ok(message));
+}
+
+fn wrap_request(request: Call) -> PeerMessage {
+    PeerMessage::Request {
+        rpc_id: 1,
+        topology: 2,
+        timeout_us: 3,
+        cycle: Cycle(4),
+        keyspace: 5,
+        partition: PartitionId(6),
+        key: "key".into(),
+        request,
+    }
+}
+
+const POSITION: LogPosition = LogPosition { chunk: 7, offset: 8 };
+const TOTALS: TotalsRequest = TotalsRequest { other: NodeId(7), end: 8, placed_since: 9 };
+
+fn build_sums() -> Box<LeafSums> {
+    Box::new(std::array::from_fn(|leaf| 3_u64.saturating_sub(leaf as u64)))
+}
+
+fn list_sums_requests() -> [(&'static str, SumsRequest); 7] {
+    let leaves = LeafSet::from_range(3..=70);
+    [
+        ("compare", SumsRequest::Compare { known_total: None }),
+        ("compare.known", SumsRequest::Compare { known_total: Some(7) }),
+        ("snapshot", SumsRequest::Snapshot { leaves, is_transfer: false }),
+        ("snapshot.transfer", SumsRequest::Snapshot { leaves, is_transfer: true }),
+        ("residue", SumsRequest::Residue { leaves }),
+        ("read_log", SumsRequest::ReadLog { leaves, before: POSITION, chunks: 9 }),
+        ("align", SumsRequest::Align { stamp: 7, deltas: build_sums() }),
+    ]
+}
+
+fn build_register(content: Content) -> Register {
+    let mut register = Register::default();
+    (register.ballot, register.key, register.content) = (7, "other".into(), content);
+    register
+}
+
+fn build_proposal() -> Register {
+    build_register(Content::Proposed { object: "object".into(), cycle: Cycle(8) })
+}
+
+fn build_register_page() -> RegisterPage {
+    let mut page = RegisterPage::default();
+    (page.highest, page.next) = (9, 10);
+    page.registers = vec![build_proposal(), build_register(Content::Inherited)];
+    page
+}
+
+fn build_promise(is_time_unsteady: bool) -> Promise {
+    let mut promise = Promise { register: build_proposal(), ..Promise::default() };
+    promise.copy = is_time_unsteady.then(|| "copy".into());
+    (promise.highest, promise.wall_micros, promise.stable_point) = (9, 10, Hlc(11));
+    promise.is_time_unsteady = is_time_unsteady;
+    promise
+}
+
+fn build_bound() -> CollectedDots {
+    let mut bound = CollectedDots::up_to(Hlc(7));
+    bound.insert(Dot::new(Actor(8), 9), Hlc(10));
+    bound.settle();
+    bound.insert(Dot::new(Actor(8), 11), Hlc(12));
+    bound
+}
+
+fn build_context() -> CausalContext {
+    let mut context = CausalContext::default();
+    context.observe_through(Dot::new(Actor(7), 8));
+    context
+}
+
+fn list_operations() -> [(&'static str, Operation); 4] {
+    let build = |is_sweep, write| {
+        let mut operation = Operation::default();
+        (operation.n, operation.is_sweep, operation.write) = (3, is_sweep, write);
+        operation
+    };
+    let body = ConditionalWrite::new(Condition::Equal(b"old"), Action::Put(b"new")).encode();
+    let mut write = Write { body, ..Write::default() };
+    (write.context, write.token, write.first_attempt) = (build_context(), [9; 16], 10);
+    (write.can_have_imports, write.surroundings.has_partners) = (true, true);
+    write.max_value_bytes = 11;
+    let mut plain = write.clone();
+    plain.repetition = Some(Repetition::GivenToken);
+    (plain.expiry, plain.ttl) = (Some(Expiry(12)), Some(Duration::from_millis(13)));
+    (plain.conflicts, plain.surroundings.has_peers) = (Conflicts::LastWriteWins, true);
+    (plain.can_have_imports, plain.surroundings.has_stale_nodes) = (false, true);
+    plain.plain_rules = Some(PlainRules { if_unchanged: true });
+    [
+        ("read", build(false, None)),
+        ("sweep", build(true, None)),
+        ("write", build(false, Some(write))),
+        ("plain_mutation", build(false, Some(plain))),
+    ]
+}
+
+fn build_applied(result: Option<i64>) -> AppliedChange {
+    let dot = Some(Dot::new(Actor(7), 8));
+    AppliedChange {
+        context: build_context(),
+        hlc: Hlc(9),
+        is_retry: true,
+        dot,
+        siblings: 2,
+        result,
+    }
+}
+
+/// Of a deletion with a token, or else of this removal.
+fn build_first_step(removal: Option<&[u8]>) -> FirstStep<'_> {
+    let change = match removal {
+        None => Change { replace: true, token: Some(&[1; 16]), ..Change::default() },
+        value => Change { kind: WriteKind::Mutation, value, ..Change::default() },
+    };
+    FirstStep::describe(&change, &build_applied(None)).unwrap()
+}
+
+fn build_chunk() -> Chunk {
+    let entries = vec![KeySummary { key: "key".into(), object: "object".into() }];
+    let keys = |is_complete| PartitionKeys { entries: entries.clone(), is_complete };
+    let mut chunk = Chunk { requested: keys(true), ahead: Vec::new() };
+    chunk.add_partition(PartitionId(7), PartitionKeys::EMPTY);
+    chunk.add_partition(PartitionId(8), keys(true));
+    chunk.add_partition(PartitionId(10), keys(false));
+    chunk
+}
+
+fn build_totals() -> Totals {
+    let keyspaces = vec![KeyspaceTotal { keyspace: KeyspaceId(7), n: 3, total: 8 }];
+    Totals { is_incomplete: true, keyspaces }
+}
+
+fn build_places() -> GarbagePlaces {
+    GarbagePlaces { end: 9, places: vec![(PartitionId(7), KeyspaceId(8))] }
+}
+
+/// The verdict of a read, and of a mutation.
+fn list_verdicts() -> [(&'static str, Vec<u8>); 2] {
+    let read = [&b"\x05\0\0\0found"[..], &7_u64.to_le_bytes()].concat();
+    let mut context = Vec::new();
+    build_context().encode(0, 0, &mut context).unwrap();
+    let length = u32::try_from(context.len()).unwrap().to_le_bytes();
+    let [hlc, result] = [8, -9_i64].map(i64::to_le_bytes);
+    let written = [&read[..], &hlc, &length, &context, &[1], &result].concat();
+    [("read", read), ("written", written)]
+}
+
+fn pin_call(name: &str, kind: CallKind, call: Call) {
+    assert_eq!(call.kind(), kind, "{name}");
+    pin_message(&format!("call.{name}"), &wrap_request(call));
+}
+
+fn pin_reply(name: &str, kind: CallKind, reply: Reply) {
+    assert_eq!(
+        decode_reply(kind, &pin_bytes(&format!("call_reply.{name}"), &encode_reply(reply.clone()))),
+        reply
+    );
+}
+
+fn encode(message: &PeerMessage) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    message.write(&mut bytes);
+    bytes
+}
+
+fn encode_reply(response: Reply) -> Vec<u8> {
+    encode(&PeerMessage::Response { rpc_id: 1, response })
+}
+
+fn decode_reply(kind: CallKind, bytes: &[u8]) -> Reply {
+    let Ok(PeerMessage::Response { response, .. }) = PeerMessage::decode(bytes) else {
+        panic!("no response")
+    };
+    identify_reply(kind, response)
+}
+
+/// Gives a numbered message another number and body. Its own body is empty.
+fn renumber(mut message: Vec<u8>) -> Vec<u8> {
+    message.truncate(message.len() - 7);
+    [&message[..], &0xfffe_u16.to_le_bytes(), b"\x04\0\0\0body\0"].concat()
+}
+
+#[test]
+fn messages_of_repair_have_fixed_bytes() {
+    use CallKind::*;
+    let [plain, transfer] = [false, true].map(|is_transfer| Snapshot { is_transfer });
+    let kinds = [Compare, Compare, plain, transfer, Residue, ReadLog, Align];
+    for ((name, request), kind) in list_sums_requests().into_iter().zip(kinds) {
+        pin_call(name, kind, Call::Sums(request));
+    }
+    pin_call("list_registers", ListRegisters, Call::Handover(HandoverRequest::List(7)));
+    let adoption = HandoverRequest::Adopt(build_register_page());
+    pin_call("adopt_registers", AdoptRegisters, Call::Handover(adoption));
+    pin_call("exchange_collected", ExchangeCollected, Call::ExchangeCollected(build_bound()));
+    pin_call("list_totals", ListTotals, Call::Inventory(InventoryRequest::Totals(TOTALS)));
+    let garbage = InventoryRequest::Garbage(Cycle(7));
+    pin_call("list_garbage_places", ListGarbagePlaces, Call::Inventory(garbage));
+
+    let snapshot = SumsSnapshot { sums: build_sums(), head: POSITION, stamp: 9 };
+    for kind in [plain, Residue] {
+        pin_reply("snapshot", kind, Reply::Snapshot(snapshot.clone()));
+    }
+    let page = LogPage { entries: "entries".into(), next: Some(POSITION), read_bytes: 9 };
+    pin_reply("log_page", ReadLog, Reply::LogPage(page));
+    pin_reply("log_page.last", ReadLog, Reply::LogPage(LogPage::default()));
+    pin_reply("registers", ListRegisters, Reply::Registers(build_register_page()));
+    pin_reply("collected", ExchangeCollected, Reply::Collected(build_bound()));
+    pin_reply("totals", ListTotals, Reply::Totals(build_totals()));
+    pin_reply("garbage_places", ListGarbagePlaces, Reply::GarbagePlaces(build_places()));
+}
+
+#[test]
+fn messages_of_rounds_have_fixed_bytes() {
+    use CallKind::{Forward, Prepare, Store};
+    for (name, wants_head, known) in
+        [("prepare", false, None), ("prepare.head", true, None), ("prepare.known", false, Some(8))]
+    {
+        pin_call(
+            name,
+            Prepare,
+            Call::Step(EncodedStep::prepare(7, b"other", Wish { wants_head, known })),
+        );
+    }
+    pin_call("store.accept", Store, Call::Step(EncodedStep::store(&build_proposal(), None, None)));
+    for (name, base) in [
+        ("store.commit", None),
+        ("store.commit.base", Some(Base { head: 8, sum: None })),
+        ("store.commit.sum", Some(Base { head: 8, sum: Some(9) })),
+    ] {
+        let commit = EncodedStep::store(&build_register(Content::Committed), Some(b"object"), base);
+        assert!(matches!(commit.decode(), Step::Store { base: read, .. } if read == base));
+        assert_eq!(EncodedStep::from(commit.decode()), commit);
+        pin_call(name, Store, Call::Step(commit));
+    }
+    for (name, operation) in list_operations() {
+        let name = format!("forward.{name}");
+        let mut delta = [&[0; 12][..], &[3]].concat();
+        operation.encode(&mut delta);
+        match operation.write {
+            None => pin_call(&name, Forward, Call::Forward(operation.into())),
+            // A write has these bytes after its terms.
+            Some(_) => {
+                assert_eq!(Operation::read(&mut Reader::new(&delta[13..])), Some(operation));
+                let carrier =
+                    Call::MergeDelta { delta, durability: Durability::Durable, hint_for: None };
+                pin_bytes(&format!("call.{name}"), &encode(&wrap_request(carrier)));
+            }
+        }
+    }
+
+    pin_reply("promise", Prepare, Reply::Promise(build_promise(false)));
+    pin_reply("promise.unsteady", Prepare, Reply::Promise(build_promise(true)));
+    for (name, hash) in [("promise.head", None), ("promise.hash", Some(8))] {
+        let head = Promise { extent: Extent::Head { hash }, ..build_promise(true) };
+        pin_reply(name, Prepare, Reply::Promise(head));
+    }
+    let same = Promise { extent: Extent::Same, ..build_promise(false) };
+    pin_reply("promise.same", Prepare, Reply::Promise(same));
+    [Prepare, Store].into_iter().for_each(|kind| pin_reply("outbid", kind, Reply::Outbid(7)));
+    let acks = AckSummary { acknowledgments: 3, racks: 2, ..AckSummary::default() };
+    for (name, verdict) in list_verdicts() {
+        assert_eq!(Verdict::decode(&verdict).unwrap().encode(), verdict);
+        pin_reply(&format!("verdict.{name}"), Forward, Reply::Verdict { verdict, acks });
+    }
+    pin_reply("in_doubt", Forward, Reply::InDoubt);
+}
+
+#[test]
+fn messages_of_writes_have_fixed_bytes() {
+    let removal = Mutation::remove_members(["member"]).encode();
+    let repeated = |it| Preface { repetition: Some(it), ..Preface::default() };
+    let copies = vec!["copy".into()];
+    let informed = Preface { is_informed: true, copies, ..repeated(Repetition::Retry) };
+    let second_step = Preface {
+        note: Some(Box::new(Note::after_first_step(build_first_step(Some(&removal))).into())),
+        copies: vec!["first".into(), "report".into()],
+        ..Preface::default()
+    };
+    for (name, preface) in [
+        ("failover", repeated(Repetition::Failover)),
+        ("given_token", repeated(Repetition::GivenToken)),
+        ("informed", informed),
+        ("second_step", second_step),
+    ] {
+        let write = ClientWrite { context: "context".into(), ..ClientWrite::default() };
+        let call = Call::Apply { write, preface, durability: Durability::Durable, hint_for: None };
+        pin_call(&format!("apply.{name}"), CallKind::Apply, call);
+    }
+
+    let context = WriteResult::new(&build_applied(None), 1, 2).unwrap();
+    let second_step = Note::after_second_step(build_first_step(Some(&removal)));
+    for (name, note, result, hlc) in [
+        ("first_step", Some(Note::after_first_step(build_first_step(None))), context, 9),
+        ("second_step", Some(second_step), WriteResult::Number(1), 9),
+        ("number", None, WriteResult::Number(-1), 9),
+        ("reservation", None, WriteResult::Reservation { is_in_doubt: false }, 0),
+        ("reservation.in_doubt", None, WriteResult::Reservation { is_in_doubt: true }, 0),
+    ] {
+        let (object, note, hlc) = ("object".into(), note.map(Into::into), Hlc(hlc));
+        let write = AppliedWrite { object, delta: None, note, result, hlc, siblings: 2 };
+        let reply = Reply::Applied { write, is_stored: false };
+        pin_reply(&format!("applied.{name}"), CallKind::Apply, reply);
+    }
+    pin_reply("report", CallKind::Merge, Reply::Report("object".into()));
+    pin_reply("needs_copies", CallKind::Apply, Reply::NeedsCopies);
+}
+
+#[test]
+fn messages_of_reads_have_fixed_bytes() {
+    for (name, is_whole) in [("monotonic_read", false), ("monotonic_read.whole", true)] {
+        pin_call(name, CallKind::MonotonicRead, Call::MonotonicRead { is_whole });
+    }
+    let limit = ChunkLimit { keys: 7, lookahead: 8 };
+    pin_call("list", CallKind::List, Call::List { prefix: "prefix".into(), after: None, limit });
+    pin_reply("keys", CallKind::List, Reply::Keys(build_chunk()));
+}
+
+#[test]
+fn numbered_messages_have_fixed_bytes() {
+    pin_call("compact", CallKind::Compact, Call::Compact { starts: true });
+    pin_reply("counters", CallKind::Compact, Reply::Counters(vec![("name".into(), 7)]));
+    pin_call("describe_keyspace", CallKind::DescribeKeyspace, Call::DescribeKeyspace);
+    let address = RespAddress { host: "host".into(), port: 9 };
+    let advertisement = Advertisement {
+        node: NodeId(7),
+        generation: 8,
+        address,
+        is_ready: true,
+        has_cluster_clients: false,
+    };
+    pin_call("advertise", CallKind::Advertise, Call::Advertise(Box::new(advertisement)));
+    pin_call("load_scripts", CallKind::LoadScripts, Call::LoadScripts(Box::new(*b"\x01\0\0\0a")));
+    let mut operation = list_operations().into_iter().find(|it| it.0 == "write").unwrap().1;
+    let mut write = operation.write.clone().unwrap();
+    pin_reply("waiting", CallKind::Forward, Reply::Waiting);
+    let second = Terms { spares_unseen: true, is_dated: true, ..Terms::default() };
+    write.terms = Terms { lifetime: Some(9), min_acks: 3, min_racks: 2, ..second };
+    operation.write = Some(write);
+    // The sample sets the byte of the terms that no node reads.
+    let forward = wrap_request(Call::Forward(operation.into()));
+    assert_eq!(PeerMessage::decode(&read_pinned_bytes("call.forward.terms")), Ok(forward.clone()));
+    pin_message("call.forward.terms.2", &forward);
+    let delete = ConditionalWrite::new(Condition::Always, Action::Delete);
+    let mut step = BatchStep::new(delete, Some(Expiry(9)));
+    step.is_relative = true;
+    let batch = Batch::new(7, vec![step]);
+    assert_eq!(Batch::decode(&pin_bytes("batch.relative", &batch.encode())), Some(batch));
+    let value = RecordValue { is_typed: true, expiry: Some(Expiry(9)), bytes: b"v" };
+    let record = RecordValue::encode_all(&[value]);
+    assert_eq!(RecordValue::decode_all(&record), Some(vec![value]));
+    let import = ConditionalWrite::new(Condition::Absent, Action::Import(&record));
+    assert_eq!(
+        ConditionalWrite::decode(&pin_bytes("action.import", &import.encode())),
+        Some(import)
+    );
+    let change = Change { value: Some(b"value"), ..Change::default() };
+    pin_bytes("token.bound", &toggle_binding(&[7; 16], &change));
+    let unknown = pin_bytes("call.unknown", &renumber(encode(&wrap_request(Call::Unknown))));
+    assert_eq!(PeerMessage::decode(&unknown), Ok(wrap_request(Call::Unknown)));
+    let unknown = pin_bytes("call_reply.unknown", &renumber(encode_reply(Reply::Unknown)));
+    assert_eq!(decode_reply(CallKind::Compact, &unknown), Reply::Unknown);
+}
+
+#[test]
+fn transaction_with_scripts_has_fixed_bytes() {
+    let build = |form, source, arguments| {
+        let access = ScriptAccess::Write;
+        ScriptCall { access, form, is_resp3: false, key: Some(b"k"), source, arguments }.encode()
+    };
+    let command = build(ScriptForm::Command, b"", vec![b"SPOP", b"k"]);
+    let reply = build(ScriptForm::Reply, b"+OK\r\n", Vec::new());
+    let bytes = build(ScriptForm::Transaction, b"", vec![&command, &reply]);
+    let pinned = pin_bytes("script.transaction", &bytes);
+    assert!(!ScriptCall::decode(&pinned).unwrap().has_lua());
+}
+
+#[test]
+fn script_has_fixed_bytes() {
+    let call = ScriptCall {
+        access: ScriptAccess::Write,
+        form: ScriptForm::Lua,
+        is_resp3: true,
+        key: Some(b"k"),
+        source: b"s",
+        arguments: vec![b"", b"a"],
+    };
+    let bytes = call.encode();
+    assert_eq!(ScriptCall::decode(&bytes), Some(call));
+    let write = ConditionalWrite::new(Condition::Always, Action::Script(&bytes));
+    assert_eq!(ConditionalWrite::decode(&pin_bytes("action.script", &write.encode())), Some(write));
+}
+
+#[test]
+fn delegation_has_fixed_bytes() {
+    let write = ClientWrite {
+        kind: WriteKind::Mutation,
+        value: Some("mutation".into()),
+        context: "context".into(),
+        token: Some([7; 16]),
+        first_attempt: Some(8),
+        ..ClientWrite::default()
+    };
+    let options = PutOptions {
+        quorum: QuorumSize::Count(3),
+        min_racks: 2,
+        mode: QuorumMode::Sloppy,
+        durability: Durability::Durable,
+        deadline: 0,
+        apply_timeout: 9,
+    };
+    pin_call(
+        "delegate",
+        CallKind::Delegate,
+        Call::Delegate(Box::new(PutRequest { write, repetition: None, options })),
+    );
+    let acks = AckSummary { acknowledgments: 3, racks: 2, sloppy: true, ..AckSummary::default() };
+    let result = Coordinated { hlc: Hlc(7), result: -8, acks };
+    pin_reply("coordinated", CallKind::Delegate, Reply::Coordinated(Some(result)));
+    pin_reply("coordinated.doubt", CallKind::Delegate, Reply::Coordinated(None));
+}
+
+#[test]
+fn operator_commands_have_fixed_bytes() {
+    let command = AdminRequest::Compact { keyspace: "carts", is_for_all_nodes: true, starts: true };
+    let mut bytes = Vec::new();
+    command.write(&mut bytes);
+    let bytes = pin_bytes("request.command.compact", &bytes);
+    assert_eq!(AdminRequest::decode(&bytes), Ok(command));
+    assert!((0..bytes.len()).all(|len| AdminRequest::decode(&bytes[..len]).is_err()));
+}
+
+#[test]
+fn records_and_settings_have_fixed_bytes() {
+    let merge = RecordAction::Merge { object: b"object", durability: Durability::Buffered };
+    for (name, action) in [("merge", merge), ("read", RecordAction::Read { max_inline_bytes: 7 })] {
+        let record = Record {
+            rpc_id: 1,
+            topology: 2,
+            timeout_us: 3,
+            cycle: Cycle(4),
+            keyspace: KeyspaceId(5),
+            partition: PartitionId(6),
+            key: b"key",
+            action,
+            head: Some(8),
+            sum: None,
+        };
+        let mut bytes = Vec::new();
+        record.write(&mut bytes);
+        assert_eq!(Record::parse(&pin_bytes(&format!("peer.record.{name}"), &bytes)), Some(record));
+        if action == merge {
+            bytes.clear();
+            let summed = Record { sum: Some(9), ..record };
+            summed.write(&mut bytes);
+            let pinned = pin_bytes("peer.record.summed_merge", &bytes);
+            assert_eq!(Record::parse(&pinned), Some(summed));
+        }
+    }
+    let mut digest = SettingsDigest::new(1, 2);
+    (digest.replacements, digest.runs) = (3, Runs { previous: 4, current: 5 });
+    let mut bytes = vec![0; 61];
+    digest.write(&mut bytes);
+    pin_bytes("peer.handshake.settings", &bytes[61..]);
+    assert_eq!(SettingsDigest::decode(&bytes), Some(digest));
+}
+
+#[test]
+fn other_page_or_cut_entry_is_no_inventory() {
+    let whole = encode_reply(Reply::GarbagePlaces(build_places()));
+    let Reply::Page(mut page) = decode_reply(CallKind::ListGarbage, &whole) else {
+        panic!("no page")
+    };
+    page.next.as_mut().unwrap().pop();
+    for other in
+        [Reply::Page(page), Reply::Page(LeafKeysPage::default()), Reply::Totals(build_totals())]
+    {
+        assert_eq!(decode_reply(CallKind::ListGarbagePlaces, &encode_reply(other)), Reply::Unknown);
+    }
+}
+
+#[test]
+fn cut_call_is_not_taken_for_its_carrier() {
+    let durability = Durability::Durable;
+    let apply = |context: &[u8]| Call::Apply {
+        write: ClientWrite { context: context.to_vec(), ..ClientWrite::default() },
+        preface: Preface::default(),
+        durability,
+        hint_for: None,
+    };
+    let prepare = [&[0; 12][..], &[1], &[7; 8], b"\x03\0\0\0ke"].concat();
+    let preface = b"\xff\x02\0\0\0\0\x01\x04\0\0\0copy";
+    let mut carriers = vec![
+        Call::MergeDelta { delta: prepare, durability, hint_for: None },
+        Call::ListForgotten { after: Some(b"inventory of totals:\0\x07".into()) },
+    ];
+    carriers.extend((1..preface.len()).map(|len| apply(&preface[..len])));
+    for carrier in carriers {
+        assert_eq!(
+            PeerMessage::decode(&encode(&wrap_request(carrier))),
+            Ok(wrap_request(Call::Unknown))
+        );
+    }
+    assert_ne!(
+        PeerMessage::decode(&encode(&wrap_request(apply(preface)))),
+        Ok(wrap_request(Call::Unknown))
+    );
+}
+
+#[test]
+fn malformed_section_of_a_listing_is_rejected() {
+    let encode_section = |object: &[u8], is_complete| {
+        let entries = vec![KeySummary { key: Vec::new(), object: object.to_vec() }];
+        let requested = PartitionKeys { entries, is_complete };
+        encode_reply(Reply::Keys(Chunk { requested, ahead: Vec::new() }))
+    };
+    assert!(PeerMessage::decode(&encode_section(&[1, 0, 2], true)).is_err());
+    assert_eq!(decode_reply(CallKind::List, &encode_section(&[1, 0, 2, 0], false)), Reply::Unknown);
+}

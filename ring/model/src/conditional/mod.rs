@@ -1,0 +1,7 @@
+//! Conditional writes as a client sends them.
+
+mod record;
+mod request;
+
+pub use record::RecordValue;
+pub use request::{Action, Condition, ConditionalWrite};
