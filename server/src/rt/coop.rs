@@ -6,13 +6,18 @@
 //! one per task.
 
 use std::future::{Future, poll_fn};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Wake, Waker};
 
+use coronet_lsm::env::TaskClass;
+
 use super::core::Core;
+
+/// glommio boxes a future of 2 KiB or more, and [`track_runnable`] holds its task twice.
+const MIN_BOXED_TASK_BYTES: usize = 1024;
 
 /// Number of runnable tasks. Atomic only because `Waker` must be `Send`; one thread uses it.
 #[derive(Default)]
@@ -63,6 +68,28 @@ impl Drop for RunnableGuard {
         if self.0.queued.swap(true, Ordering::Relaxed) {
             self.0.runnable.remove();
         }
+    }
+}
+
+/// glommio's task is compiled twice for each type of future. So the large futures, which it would
+/// box anyway, share one type.
+pub(super) fn spawn_detached<F>(core: &Rc<Core>, class: TaskClass, task: F)
+where
+    F: Future<Output = ()> + 'static,
+{
+    if const { size_of::<F>() >= MIN_BOXED_TASK_BYTES } {
+        spawn_tracked::<Pin<Box<dyn Future<Output = ()>>>>(core, class, Box::pin(task));
+    } else {
+        spawn_tracked(core, class, task);
+    }
+}
+
+#[inline(never)]
+fn spawn_tracked<F: Future<Output = ()> + 'static>(core: &Rc<Core>, class: TaskClass, task: F) {
+    match glommio::spawn_local_into(track_runnable(core, task), core.queues.get(class)) {
+        Ok(task) => drop(task.detach()),
+        // Task queues live as long as their executor.
+        Err(error) => unreachable!("a task queue of this executor is closed: {error}"),
     }
 }
 

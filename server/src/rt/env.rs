@@ -15,7 +15,7 @@ use coronet_lsm::env::{Env, Nanos, OpenMode, TaskClass};
 use coronet_net::report::MachineStatus;
 use io_uring::{opcode, squeue, types};
 
-use super::coop::{coop, track_runnable};
+use super::coop::{coop, spawn_detached};
 use super::core::{Core, Envelope};
 use super::dial::dial;
 use super::file::RtFile;
@@ -121,13 +121,7 @@ impl Env for RtEnv {
     }
 
     fn spawn(&self, class: TaskClass, task: impl Future<Output = ()> + 'static) {
-        let task = track_runnable(&self.core, task);
-        let queue = self.core.queues.get(class);
-        match glommio::spawn_local_into(task, queue) {
-            Ok(task) => drop(task.detach()),
-            // Task queues live as long as their executor.
-            Err(error) => unreachable!("a task queue of this executor is closed: {error}"),
-        }
+        spawn_detached(&self.core, class, task);
     }
 
     fn is_disk_half_empty(&self, dir: &Path) -> bool {
