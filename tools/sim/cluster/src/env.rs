@@ -39,6 +39,12 @@ impl SimNodeEnv {
     pub fn stepped(env: SimEnv, core: CoreId, messages: Rc<MessageQueue>) -> Self {
         SimNodeEnv { env, core, shell: Shell::Stepped(messages) }
     }
+
+    /// For work on a data directory while no node runs. With a [`SimEnv`], the engine would be
+    /// compiled a second time.
+    pub fn offline(env: &SimEnv) -> Self {
+        SimNodeEnv::stepped(env.clone(), CoreId(0), Rc::default())
+    }
 }
 
 coronet_sim::delegate_env!(SimNodeEnv, env);

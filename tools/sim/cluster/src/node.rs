@@ -87,7 +87,7 @@ impl SimNode {
         options: DataDirOptions,
         membership: &Membership,
     ) -> Result<Self, StartError> {
-        let data_dir = DataDir::open(&env, dir, &options).await?;
+        let data_dir = DataDir::open(&SimNodeEnv::offline(&env), dir, &options).await?;
         let mut view = read_stored_cluster(&env, dir).await.map_err(StartError::View)?;
         view.view = view.view.or_else(|| membership.joined_view.clone());
         let peers = Some((Rc::clone(&membership.peer_network), membership.host));
@@ -142,7 +142,7 @@ impl SimNode {
         dir: &Path,
         options: DataDirOptions,
     ) -> Result<Self, StartError> {
-        let data_dir = DataDir::open(&env, dir, &options).await?;
+        let data_dir = DataDir::open(&SimNodeEnv::offline(&env), dir, &options).await?;
         let layout = CoreLayout { data_cores: options.cores, control_cores: 1, cpu_model: None };
         let network = NodeTransport::new(env.clone(), rng, layout, None);
         let node = SimNode { network: Rc::clone(&network) };

@@ -9,6 +9,7 @@ use coronet_ring::PartitionMap;
 use coronet_server::daemon::DaemonError;
 use coronet_server::data_dir::{DataDir, DataDirError, DataDirOptions};
 use coronet_sim::{Faults, Sim, SimEnv, for_each_seed};
+use coronet_sim_cluster::SimNodeEnv;
 use std::collections::BTreeSet;
 
 const DIR: &str = "/data";
@@ -20,7 +21,7 @@ fn build_options(cores: u16) -> DataDirOptions {
 }
 
 async fn open_data_dir(env: &SimEnv, cores: u16) -> Result<DataDir, DataDirError> {
-    DataDir::open(env, Path::new(DIR), &build_options(cores)).await
+    DataDir::open(&SimNodeEnv::offline(env), Path::new(DIR), &build_options(cores)).await
 }
 
 fn encode_engine_key(n: u32) -> (Vec<u8>, Vec<u8>) {
@@ -31,11 +32,11 @@ fn encode_engine_key(n: u32) -> (Vec<u8>, Vec<u8>) {
     (key, full)
 }
 
-async fn open_engines(env: &SimEnv, data: &DataDir) -> Vec<Engine<SimEnv>> {
+async fn open_engines(env: &SimEnv, data: &DataDir) -> Vec<Engine<SimNodeEnv>> {
     let mut engines = Vec::new();
     for core in 0..data.identity().cores {
         let dir = data.core_dir(core);
-        engines.push(Engine::open(env.clone(), &dir, Options::tiny()).await.unwrap());
+        engines.push(Engine::open(SimNodeEnv::offline(env), &dir, Options::tiny()).await.unwrap());
     }
     engines
 }
@@ -90,7 +91,8 @@ fn reopening_preserves_identity_and_partitions() {
         let again = open_data_dir(&env, 2).await.unwrap();
         assert_eq!(first.identity().node_id, again.identity().node_id);
         let other = DataDirOptions { partitions: 64, ..build_options(2) };
-        let reopened = DataDir::open(&env, Path::new(DIR), &other).await.unwrap();
+        let reopened =
+            DataDir::open(&SimNodeEnv::offline(&env), Path::new(DIR), &other).await.unwrap();
         assert_eq!(reopened.identity().partitions, PARTITIONS);
         assert!(matches!(open_data_dir(&env, 17).await, Err(DataDirError::Placement(_))));
     });
@@ -237,7 +239,7 @@ fn wal_outlasts_a_full_disk_that_copies_on_write() {
     env.disk().enable_copy_on_write();
     let open = |env: &SimEnv| {
         let options = Options { reserve_segments: 1, ..Options::tiny() };
-        sim.block_on(Engine::open(env.clone(), Path::new(DIR), options)).unwrap()
+        sim.block_on(Engine::open(SimNodeEnv::offline(env), Path::new(DIR), options)).unwrap()
     };
     let engine = open(&env);
     // The first write meets the full disk with the header of a segment, the second with its batch.

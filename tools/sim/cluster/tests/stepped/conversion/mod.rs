@@ -12,6 +12,7 @@ use coronet_ring::leaves::{compute_contribution, leaf_of};
 use coronet_ring::{Expiry, KeyspaceId, ObjectRef, Topology, key_hash};
 use coronet_server::data_dir::{DataDir, DataDirOptions, Identity};
 use coronet_sim::Faults;
+use coronet_sim_cluster::SimNodeEnv;
 use sample::{DIR, Entries, PARTITIONS, Sample, Started, list_siblings};
 
 const HINTS: u32 = 1;
@@ -321,7 +322,8 @@ fn member_becomes_standalone_only_if_its_view_is_renamed() {
 fn unconverted_directory_is_reported_as_older() {
     let sample = Sample::load("node", 1);
     let options = DataDirOptions { cores: 2, partitions: 16, engine: sample.options.clone() };
-    let error = sample.sim.block_on(DataDir::open(&sample.env, Path::new(DIR), &options));
+    let env = SimNodeEnv::offline(&sample.env);
+    let error = sample.sim.block_on(DataDir::open(&env, Path::new(DIR), &options));
     let error = error.unwrap_err().to_string();
     assert!(error.contains("version 1, this release reads version 3; an older release"), "{error}");
 }

@@ -8,13 +8,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use coronet_lsm::env::{Env, OpenMode};
 use coronet_lsm::{Engine, Error, Options, ScanOptions};
 use coronet_ring::gossip::snapshot::{self, Snapshot};
-use coronet_ring::{CoreId, Hlc, KeyspaceId, ObjectRef, PartitionMap, key_hash};
+use coronet_ring::{Hlc, KeyspaceId, ObjectRef, PartitionMap, key_hash};
 use coronet_server::data_dir::migrate::{Converted, MigrationError, MigrationOptions, migrate};
 use coronet_server::data_dir::{DataDir, DataDirOptions, Identity};
 use coronet_server::node::read_stored_cluster;
 use coronet_sim::{Sim, SimEnv};
 use serde_json::Value;
-use std::rc::Rc;
 
 use coronet_sim_cluster::SimNodeEnv;
 
@@ -101,7 +100,7 @@ impl Sample {
         &self,
     ) -> impl Future<Output = Result<Option<Converted>, MigrationError>> + use<> {
         let Sample { cluster_replicas, free_bytes, .. } = *self;
-        let env = SimNodeEnv::stepped(self.env.clone(), CoreId(0), Rc::default());
+        let env = SimNodeEnv::offline(&self.env);
         let engine = self.options.clone();
         async move {
             let options = MigrationOptions {
@@ -125,7 +124,7 @@ impl Sample {
     /// Does what the start of a node does, and opens the engines.
     pub fn start(&self) -> Started<'_> {
         let converted = self.sim.block_on(self.start_migration()).unwrap().unwrap();
-        let env = SimNodeEnv::stepped(self.env.clone(), CoreId(0), Rc::default());
+        let env = SimNodeEnv::offline(&self.env);
         let node = self.env.disk().read_raw(&Path::new(DIR).join("node")).unwrap();
         let Identity { cores, partitions, .. } = Identity::parse(&node).unwrap();
         let options = DataDirOptions { cores, partitions, engine: self.options.clone() };
