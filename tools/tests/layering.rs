@@ -135,7 +135,7 @@ fn crates_depend_only_on_the_layers_below() {
             ),
         ),
         ("backup", ("tools/backup", &["probe", "ring", "lsm", "net", "text"])),
-        ("relay", ("tools/relay", &["probe", "ring", "net", "text"])),
+        ("relay", ("tools/relay", &["probe", "ring", "net", "text", "peer"])),
         ("sim", ("tools/sim/env", &["lsm"])),
         ("sim-cluster", ("tools/sim/cluster", &LIBRARIES[..LIBRARIES.len() - 2])),
         // Without the simulator, which would compile node and engine a second time.
