@@ -147,9 +147,6 @@ pub(super) fn write_call(call: &Call, into: &mut Vec<u8>) -> u8 {
                 coronet_ring::bytes::write_string(texts, into)
             })
         }
-        Call::Delegate(put) => numbered::write_call(numbered::CALL_DELEGATE, 0, into, |into| {
-            numbered::write_delegation(put, into)
-        }),
         // The first two stay within a node.
         Call::HintPartition { .. } | Call::Decide(_) | Call::Unknown => {
             numbered::write_call(numbered::UNKNOWN, 0, into, |_| {})

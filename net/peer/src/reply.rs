@@ -93,11 +93,6 @@ pub(super) fn write_reply(reply: &Reply, into: &mut Vec<u8>) -> u8 {
         }),
         Reply::InDoubt => write_reply(&Reply::Copy(None), into),
         Reply::Waiting => numbered::write_reply(numbered::REPLY_WAITING, into, |_| {}),
-        Reply::Coordinated(result) => {
-            numbered::write_reply(numbered::REPLY_COORDINATED, into, |into| {
-                result.iter().for_each(|it| numbered::write_coordinated(*it, into));
-            })
-        }
         Reply::Counters(counters) => {
             numbered::write_reply(numbered::REPLY_COUNTERS, into, |into| {
                 numbered::write_counters(counters, into)

@@ -87,8 +87,6 @@ pub enum Call {
     Advertise(Box<Advertisement>),
     /// Likewise, with the texts of scripts, each as u32 and bytes.
     LoadScripts(Box<[u8]>),
-    /// Coordinate this mutation as if a client had sent it. Reply: `Coordinated`.
-    Delegate(Box<PutRequest>),
     /// A call of a later release, or a malformed one. It is refused.
     Unknown,
 }
@@ -122,7 +120,6 @@ impl Call {
             | Call::Compact { .. }
             | Call::Advertise(_)
             | Call::LoadScripts(_)
-            | Call::Delegate(_)
             | Call::Unknown => false,
         }
     }

@@ -45,7 +45,6 @@ pub enum CallKind {
     Compact,
     Advertise,
     LoadScripts,
-    Delegate,
     Unknown,
 }
 
@@ -74,7 +73,6 @@ impl Call {
             Call::Compact { .. } => CallKind::Compact,
             Call::Advertise(_) => CallKind::Advertise,
             Call::LoadScripts(_) => CallKind::LoadScripts,
-            Call::Delegate(_) => CallKind::Delegate,
             Call::Unknown => CallKind::Unknown,
             Call::ListLeaves { is_transfer, .. } => CallKind::ListLeaves { is_transfer },
             Call::Relay(RelayRequest::Import { .. }) => CallKind::Import,
@@ -164,7 +162,6 @@ impl CallKind {
             CallKind::Compact => (Partition, "compact the keyspace"),
             CallKind::Advertise => (Partition, "note the address for Redis clients"),
             CallKind::LoadScripts => (Partition, "load the scripts"),
-            CallKind::Delegate => (Key, "coordinate the mutation"),
             CallKind::Unknown => (Partition, "execute an unknown call"),
         }
     }

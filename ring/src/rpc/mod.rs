@@ -28,4 +28,4 @@ pub use error::{CoordinationError, ReplicaError};
 pub use kind::CallKind;
 pub use note::{Note, OwnedNote, strip_note};
 pub use reply::Reply;
-pub use write::{AppliedWrite, Coordinated, Preface, WriteResult};
+pub use write::{AppliedWrite, Preface, WriteResult};

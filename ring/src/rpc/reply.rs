@@ -8,7 +8,7 @@ use super::operation::Results;
 use super::register::Ballot;
 use super::step::{Promise, RegisterPage};
 use super::sums::{LogPage, SumsSnapshot};
-use super::write::{AppliedWrite, Coordinated};
+use super::write::AppliedWrite;
 use crate::collection::collected::CollectedDots;
 use crate::leaves::LeafSums;
 use crate::quorum::AckSummary;
@@ -61,8 +61,6 @@ pub enum Reply {
     Waiting,
     /// The forwarded operation may or may not take effect.
     InDoubt,
-    /// The result of a delegated mutation; `None` if it is in doubt.
-    Coordinated(Option<Coordinated>),
     /// The part of one data core in an operator's command: numbers by their names.
     Counters(Vec<(String, u64)>),
     /// Nothing was applied.

@@ -6,7 +6,6 @@ use crate::causality::context::ContextError;
 use crate::causality::repetition::Repetition;
 use crate::causality::reservation::{self, RESERVED, RESERVED_IN_DOUBT};
 use crate::causality::update::AppliedChange;
-use crate::quorum::AckSummary;
 
 /// What the coordinator adds to a client's write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,14 +23,6 @@ impl Preface {
     pub fn count_copy_bytes(&self) -> usize {
         self.copies.iter().map(Vec::len).sum()
     }
-}
-
-/// A delegated mutation has the acknowledgments that it has asked for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Coordinated {
-    pub hlc: Hlc,
-    pub result: i64,
-    pub acks: AckSummary,
 }
 
 /// A write that has its dot.

@@ -22,8 +22,6 @@ pub struct Route {
     pub(crate) is_explained: bool,
     /// The first replica of the key is to issue the write, so that it does not collide.
     pub(crate) is_for_first_replica: bool,
-    /// A replica could apply the mutation together with others.
-    pub(crate) can_delegate: bool,
     /// The client has not sent the request before.
     pub(crate) is_first_attempt: bool,
 }

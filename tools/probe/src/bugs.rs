@@ -371,8 +371,6 @@ crate::named_enum! {
         GroupDotsReissued = "group-dots-reissued",
         /// A request shares a read of the replicas that has started before its arrival.
         ReaderJoinsLate = "reader-joins-late",
-        /// A mutation that its delegate has left in doubt is sent again as a first attempt.
-        DelegateDoubtIgnored = "delegate-doubt-ignored",
         /// A script that is refused retains the writes before its end.
         StoppedScriptWrites = "stopped-script-writes",
         /// A second leader runs a script that the first one has applied.

@@ -29,8 +29,8 @@ use coronet_ring::rpc::step::{
 };
 use coronet_ring::rpc::sums::{LogPage, SumsRequest, SumsSnapshot};
 use coronet_ring::rpc::{
-    Advertisement, AppliedWrite, Call, CallKind, ClientWrite, Coordinated, Durability, Note,
-    Preface, PutOptions, PutRequest, Reply, RespAddress, WriteResult,
+    Advertisement, AppliedWrite, Call, CallKind, ClientWrite, Durability, Note, Preface,
+    PutOptions, PutRequest, Reply, RespAddress, WriteResult,
 };
 use coronet_ring::{
     Actor, CausalContext, Conflicts, Cycle, Dot, Expiry, Hlc, KeyspaceId, NodeId, PartitionId,
@@ -436,35 +436,6 @@ fn script_has_fixed_bytes() {
     assert_eq!(ScriptCall::decode(&bytes), Some(call));
     let write = ConditionalWrite::new(Condition::Always, Action::Script(&bytes));
     assert_eq!(ConditionalWrite::decode(&pin_bytes("action.script", &write.encode())), Some(write));
-}
-
-#[test]
-fn delegation_has_fixed_bytes() {
-    let write = ClientWrite {
-        kind: WriteKind::Mutation,
-        value: Some("mutation".into()),
-        context: "context".into(),
-        token: Some([7; 16]),
-        first_attempt: Some(8),
-        ..ClientWrite::default()
-    };
-    let options = PutOptions {
-        quorum: QuorumSize::Count(3),
-        min_racks: 2,
-        mode: QuorumMode::Sloppy,
-        durability: Durability::Durable,
-        deadline: 0,
-        apply_timeout: 9,
-    };
-    pin_call(
-        "delegate",
-        CallKind::Delegate,
-        Call::Delegate(Box::new(PutRequest { write, repetition: None, options })),
-    );
-    let acks = AckSummary { acknowledgments: 3, racks: 2, sloppy: true, ..AckSummary::default() };
-    let result = Coordinated { hlc: Hlc(7), result: -8, acks };
-    pin_reply("coordinated", CallKind::Delegate, Reply::Coordinated(Some(result)));
-    pin_reply("coordinated.doubt", CallKind::Delegate, Reply::Coordinated(None));
 }
 
 #[test]

@@ -18,7 +18,6 @@
 //! A lost apply request may have been executed. It is retried on another replica only if the write
 //! has a token: then the write may get two dots, but readers see it once.
 
-mod delegation;
 mod probe;
 mod reservations;
 mod rounds;
@@ -71,10 +70,6 @@ pub struct PutCoordinator {
     copies: Vec<Vec<u8>>,
     /// For hints, in case that the second step fails.
     first_object: Option<Vec<u8>>,
-    /// The node that the probe finds becomes the delegate.
-    awaits_delegate: bool,
-    /// The only write so far has gone to a [delegate](delegation).
-    is_delegated: bool,
     /// When busy replicas get the object again.
     busy_retry_at: Micros,
     busy_retries: u32,
@@ -116,9 +111,6 @@ impl PutCoordinator {
         }
         if !matches!(reply, Reply::Applied { is_stored: false, .. }) {
             self.slots[at].record_last_response();
-        }
-        if self.take_delegate_reply(at, &reply, now, effects) {
-            return self.advance_request(now, effects);
         }
         if matches!(reply, Reply::Refused(ReplicaError::TooOld))
             && self.slots[at].state.is_pending()
@@ -342,7 +334,6 @@ impl PutCoordinator {
             preface.repetition.get_or_insert(Repetition::Failover);
         }
         self.issuer = at;
-        self.is_delegated = false;
         self.open_applies += 1;
         let bytes = write.value.as_ref().map_or(0, Vec::len)
             + write.context.len()

@@ -53,8 +53,5 @@ impl PutCoordinator {
     fn end_probe(&mut self, at: usize, now: Micros, effects: &mut Vec<Effect>) {
         self.round = Round::FirstStep;
         self.send_apply_to(at, now, effects);
-        if self.awaits_delegate {
-            self.delegate(now, effects);
-        }
     }
 }

@@ -119,8 +119,6 @@ impl PutCoordinator {
             round: Round::FirstStep,
             copies: Vec::new(),
             first_object: None,
-            awaits_delegate: false,
-            is_delegated: false,
             busy_retry_at: 0,
             busy_retries: 0,
             was_busy: false,

@@ -84,7 +84,6 @@ pub(in crate::node) fn describe_response(response: &Reply) -> String {
             Some(Err(error)) => format!("refused: {error}"),
             None => "unexpected response".to_owned(),
         },
-        Reply::Coordinated(_) => "has coordinated the mutation".to_owned(),
         Reply::Waiting => "the leader is at work on earlier requests".to_owned(),
         Reply::InDoubt => "the leader is in doubt".to_owned(),
         Reply::Refused(error) => format!("refused: {error}"),

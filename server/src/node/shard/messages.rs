@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use coronet_ring::PartitionId;
-use coronet_ring::rpc::CallKind;
 
 use super::{Shard, ShardInner};
 use crate::node::message::SecondaryMessage;
@@ -68,9 +67,6 @@ impl<E: NodeEnv> Shard<E> {
                     context.send_to_control(sample.to_message(context.me()));
                 }
                 inner.report_condition();
-            }
-            CoreMessage::ShardRequest(call) if call.request.kind() == CallKind::Delegate => {
-                inner.requests.execute_delegated(call);
             }
             CoreMessage::ShardRequest(request) => inner.replica.admit_replica_request(request),
             CoreMessage::StoreHint(request) => inner.replica.store_own_hint(request),

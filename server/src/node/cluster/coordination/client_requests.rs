@@ -11,7 +11,6 @@ use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
-use coronet_ring::quorum::ReplicaSet;
 use coronet_ring::rpc::{CallKind, CoordinationError, ReplicaError, Reply};
 use coronet_ring::{Micros, Replication, rpc};
 
@@ -171,15 +170,6 @@ impl<E: NodeEnv> Coordination<E> {
         }
     }
 
-    /// Whether the first replica of its key is to coordinate a mutation, together with those beside it.
-    fn choose_delegation(&mut self, id: u64, reply_to: &ReplyTo, replicas: &ReplicaSet) -> bool {
-        let ReplyTo::Client(client) = reply_to else { return false };
-        let is_running = |id| self.requests.get(id).is_some_and(|info| info.reply_to.is_some());
-        client.reply.to.route.can_delegate
-            && !self.replica_sets.contains_me(replicas)
-            && self.crowds.record(client.hash, id, is_running)
-    }
-
     /// Returns the id of the request and its first effects; `None` if it was refused.
     fn start_coordinator(
         &mut self,
@@ -202,9 +192,8 @@ impl<E: NodeEnv> Coordination<E> {
         let replication = Replication::new(keyspace, n);
         let current = || (self.replica_sets.get(leaf, replication), self.replica_sets.version());
         let (mut replicas, topology) = promoted.map_or_else(current, Slot::placement);
-        let is_delegated = self.choose_delegation(id, &reply_to, &replicas);
         let is_for_first_replica = matches!(&reply_to, ReplyTo::Client(client) if client.reply.to.route.is_for_first_replica);
-        if matches!(operation, Operation::Put(_)) && (is_delegated || is_for_first_replica) {
+        if matches!(operation, Operation::Put(_)) && is_for_first_replica {
             let first = self.replica_sets.find_first_replica(leaf);
             Rc::make_mut(&mut replicas).replicas.sort_by_key(|peer| Some(peer.node) != first);
         }
@@ -244,16 +233,13 @@ impl<E: NodeEnv> Coordination<E> {
             Operation::Put(put) => {
                 let is_responsive =
                     |node| node == self.me || self.latencies.is_responsive(node, self.env.now());
-                let mut put = PutCoordinator::start_with_probe(
+                let put = PutCoordinator::start_with_probe(
                     put,
                     &replicas,
                     is_responsive,
                     now,
                     &mut effects,
                 );
-                if is_delegated {
-                    put.delegate(now, &mut effects);
-                }
                 Coordinator::Put(put)
             }
             Operation::PutApplied { options, applied, rpc_id } => {

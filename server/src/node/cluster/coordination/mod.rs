@@ -21,7 +21,6 @@
 
 mod admission;
 mod client_requests;
-mod crowds;
 mod departure;
 mod effects;
 mod explain;
@@ -53,7 +52,6 @@ use crate::node::overload::round_window::RoundWindow;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::{ControlId, NodeEnv};
 pub(super) use admission::Admission;
-use crowds::Crowds;
 use departure::Departures;
 use fast::{InboundRecords, OwnRequests};
 use forwarders::Forwarders;
@@ -106,7 +104,6 @@ pub(super) struct Coordination<E: NodeEnv> {
     turns: Turns,
     forwarders: Forwarders,
     round_window: RoundWindow,
-    crowds: Crowds,
     fast_requests: OwnRequests<E>,
     inbound_records: InboundRecords<E>,
     outbox: Outbox<ControlBatch>,
@@ -143,7 +140,6 @@ impl<E: NodeEnv> Coordination<E> {
             turns: Turns::default(),
             forwarders: Forwarders::default(),
             round_window: RoundWindow::new(),
-            crowds: Crowds::new(),
             latencies: Latencies::default(),
             refused_hints: RefusedHints::default(),
             departures: Departures::default(),

@@ -93,7 +93,7 @@ fn is_step(rpc_id: u64) -> bool {
 /// Feed reads and lookaheads scan and a leader queues, so their latency says nothing of a GET.
 fn can_predict_reads(kind: CallKind, response: &Reply) -> bool {
     match kind {
-        CallKind::Forward | CallKind::Decide | CallKind::Delegate => false,
+        CallKind::Forward | CallKind::Decide => false,
         CallKind::ReadFeed => matches!(response, Reply::Refused(_)),
         CallKind::List => !matches!(response, Reply::Keys(chunk) if !chunk.ahead.is_empty()),
         _ => true,
@@ -333,12 +333,7 @@ impl<E: NodeEnv> Coordination<E> {
             };
             return self.start_proposer(request, Some(sender));
         }
-        // A delegate waits for other nodes, too.
-        if kind == CallKind::Delegate {
-            self.lanes[lane].finish_request(from, bytes);
-        }
-        let bytes = (kind != CallKind::Delegate).then_some(bytes);
-        let purpose = RpcPurpose::Inbound { lane, rpc_id, bytes, deadline };
+        let purpose = RpcPurpose::Inbound { lane, rpc_id, bytes: Some(bytes), deadline };
         request.rpc_id = self.requests.add_rpc(PendingRpc { node: from, purpose, sent_at: now });
         self.send_to_shard(request);
     }

@@ -53,8 +53,8 @@ use batches::KeyBatches;
 use explain::Explainer;
 use monitor::CoreMonitor;
 use pauses::Pauses;
+pub(super) use proxies::PROXY_CONN;
 use proxies::Proxies;
-pub(super) use proxies::{PROXY_CONN, ProxyReply};
 use table::ConnectionTable;
 use timeouts::check_timeouts;
 

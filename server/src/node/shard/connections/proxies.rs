@@ -4,10 +4,9 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
-use coronet_lsm::env::Nanos;
 use coronet_net::codec::PutReply;
-use coronet_net::{FrameWriter, Op, ReplyFrame, ReplyHeader, Status};
-use coronet_ring::{Hlc, PartitionId};
+use coronet_net::{FrameWriter, ReplyFrame, ReplyHeader, Status};
+use coronet_ring::Hlc;
 
 use super::Connections;
 use crate::node::map::{Map, new_map};
@@ -53,10 +52,6 @@ pub(in crate::node::shard) struct ProxyReply {
 }
 
 impl ProxyReply {
-    pub fn split(&self) -> (&ReplyHeader, &[u8]) {
-        (&self.header, &self.frame[self.body_start..])
-    }
-
     /// The timestamp of a plain write that has succeeded.
     pub fn find_timestamp(&self) -> Option<Hlc> {
         let body = (self.header.status == Status::Ok).then(|| &self.frame[self.body_start..])?;
@@ -75,22 +70,6 @@ impl<E: NodeEnv> Connections<E> {
         let mut proxy = PendingReply { to, is_forwarded: false, ..*model };
         proxy.set_queue_position(QueuePosition::NONE);
         proxy
-    }
-
-    /// A proxy for the request of another node's client.
-    pub fn open_peer_proxy(&self, op: Op, partition: PartitionId, deadline: Nanos) -> PendingReply {
-        let to = ReplyAddress {
-            core: self.context.me(),
-            conn: PROXY_CONN,
-            request_id: 0,
-            op: op.to_u8(),
-            arrived: self.context.env().now(),
-            cost: 0,
-            route: Default::default(),
-            tag: Default::default(),
-        };
-        let model = self.context.new_reply(to, 0);
-        self.open_proxy(&PendingReply { deadline: Some(deadline), partition, ..model })
     }
 
     /// Like [`Self::send_reply`], but also while a connection is borrowed.

@@ -215,7 +215,7 @@ impl<E: NodeEnv> Replica<E> {
                 self.context.send_reply(rpc_id, self.compactions.report(&keyspace));
             }
             // The admission stores a partition hint, and the next two need coordinators.
-            Call::HintPartition { .. } | Call::Forward(_) | Call::Delegate(_) | Call::Unknown => {
+            Call::HintPartition { .. } | Call::Forward(_) | Call::Unknown => {
                 self.context.refuse_rpc(rpc_id, ReplicaError::Invalid);
             }
         }

@@ -35,13 +35,13 @@ use coronet_front_end::KeyOrder;
 use coronet_lsm::env::Nanos;
 use coronet_ring::KeyspaceId;
 
+use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::message::KeyReads;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::Context;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::store::Store;
-use crate::node::{NodeEnv, ShardRequest};
 use backlog::Backlog;
 use checkpoint_files::CheckpointFiles;
 use conditional::Conditionals;
@@ -113,10 +113,6 @@ impl<E: NodeEnv> Requests<E> {
             count(&self.context.counters().requests_shed);
             self.connections.send_error(reply, &RequestError::overloaded());
         }
-    }
-
-    pub fn execute_delegated(&self, call: ShardRequest) {
-        self.writes.execute_delegated(call);
     }
 
     /// Reads keys of a MULTI_GET that this core owns, for the core of the connection.

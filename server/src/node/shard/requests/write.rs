@@ -3,7 +3,6 @@
 //! If the partition has other replicas, the control core gets the new object and collects the rest
 //! of the quorum.
 
-mod delegated;
 mod groups;
 mod second_pass;
 
@@ -19,7 +18,7 @@ use coronet_ring::causality::retired::MAX_UNWORN_ACTORS;
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{ChangeError, WriteKind};
-use coronet_ring::data_types::{MutationError, can_apply_together};
+use coronet_ring::data_types::MutationError;
 use coronet_ring::rpc::Note;
 use coronet_ring::{CausalContext, Conflicts, PartitionId};
 
@@ -193,12 +192,7 @@ impl<E: NodeEnv> Writes<E> {
         };
         // If this core has not applied the write, the coordinator chooses the issuing replica.
         let operation = operation.unwrap_or_else(|| write.to_operation(context, value));
-        let mut client = request.build_client_reply(keyspace, key.hash, reply);
-        client.reply.to.route.can_delegate = path == WritePath::Remote
-            && write.repetition.is_none()
-            && !reply.to.route.is_explained
-            && keyspace.can_combine_writes()
-            && can_apply_together(&write.to_change(value));
+        let client = request.build_client_reply(keyspace, key.hash, reply);
         self.router.start_coordinator(client.into(), keyspace, key, operation);
         Ok(ReplyState::Pending)
     }

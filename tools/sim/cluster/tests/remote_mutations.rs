@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::Mutation;
-use coronet_probe::Bug;
 use coronet_ring::{KeyspaceId, PartitionMap, Replication, Subpartition};
 use coronet_sim::Rng;
 use coronet_sim_cluster::cluster::world::PARTITIONS;
@@ -15,8 +14,8 @@ use crate::parallel::map_seeds;
 use crate::script::{START_TIME, Script};
 
 /// Returns the key of a hash that only hosts 1 and 2 store.
-fn start_with_hash(fields: usize, bug: Option<Bug>) -> (Script, String) {
-    let script = start_available("N=2", bug);
+fn start_with_hash(fields: usize) -> (Script, String) {
+    let script = start_available("N=2", None);
     let (topology, node) = (script.fetch_topology(0), script.find_node(0));
     let map = PartitionMap::new(PARTITIONS, 1).unwrap();
     let is_remote = |key: &String| {
@@ -30,26 +29,22 @@ fn start_with_hash(fields: usize, bug: Option<Bug>) -> (Script, String) {
 }
 
 #[test]
-fn replica_applies_them_together_and_each_gets_its_own_result() {
-    let (script, key) = start_with_hash(800, None);
+fn each_gets_its_own_result() {
+    let (script, key) = start_with_hash(800);
     let commands = Vec::from_iter((0..120).map(|it| format!("HINCRBY {key} new{it} {it}")));
     let (replies, _) = rush(&script, 1, &commands, "engine.writes");
     assert_eq!(replies, Vec::from_iter((0..120).map(|it| it.to_string())));
-    let before = script.sum_counter("engine.writes");
     let removals = (0..120).map(|it| Mutation::remove_fields([format!("new{it}")]));
     assert_eq!(mutate_key(&script, key.as_bytes(), &[], removals), 120);
-    let writes = script.sum_counter("engine.writes") - before;
-    assert!(writes < 80, "{writes}");
     let commands = Vec::from_iter((0..120).map(|it| format!("HDEL {key} field{it}")));
-    let (replies, writes) = rush(&script, 1, &commands, "engine.writes");
+    let (replies, _) = rush(&script, 1, &commands, "engine.writes");
     assert_eq!(replies, ["1"; 120]);
-    assert!(writes < 80, "{writes}");
     assert_eq!(script.redis(1, &format!("HLEN {key}")), "680");
 }
 
 #[test]
 fn refused_mutations_get_their_usual_error() {
-    let (script, key) = start_with_hash(1, None);
+    let (script, key) = start_with_hash(1);
     let command = format!("SADD {key} member");
     let clients = (0..40).map(|_| script.exchange_redis(0, &command));
     let replies = script.block_on(join_all(clients));
@@ -58,8 +53,8 @@ fn refused_mutations_get_their_usual_error() {
 
 /// Each client increments a field of its own while a link fails. Returns the writes that were
 /// acknowledged, those in doubt, and those whose fields contradict their replies.
-fn run_with_fault(seed: u64, bug: Option<Bug>) -> [usize; 3] {
-    let (mut script, key) = start_with_hash(1, bug);
+fn run_with_fault(seed: u64) -> [usize; 3] {
+    let (mut script, key) = start_with_hash(1);
     let mut rng = Rng::new(seed);
     let (env, network) = (&script.client_env(), &script.world.peer_network);
     let clients = join_all((0..60).map(async |client| {
@@ -96,15 +91,9 @@ fn run_with_fault(seed: u64, bug: Option<Bug>) -> [usize; 3] {
 
 #[test]
 fn failed_link_loses_and_doubles_nothing() {
-    let runs = map_seeds(0..12, |seed| run_with_fault(seed, None));
+    let runs = map_seeds(0..12, run_with_fault);
     let [written, in_doubt, wrong] =
         [0, 1, 2].map(|at| runs.iter().map(|it| it[at]).sum::<usize>());
     println!("{} faults, {written} writes acknowledged, {in_doubt} in doubt", runs.len());
     assert!(wrong == 0 && written > 0 && in_doubt > 0);
-}
-
-#[cfg(debug_assertions)]
-#[test]
-fn ignored_doubt_of_a_delegate_is_found() {
-    assert!((0..24).any(|seed| run_with_fault(seed, Some(Bug::DelegateDoubtIgnored))[2] > 0));
 }
