@@ -222,15 +222,6 @@ impl FrontEnd {
         self.read_ordered_requests(input, context, &|_| None)
     }
 
-    /// From now on, requests have the flag LIFETIME in place of an expiry that counts from their
-    /// arrival.
-    pub fn pass_on_lifetimes(&mut self) {
-        match &mut self.connection {
-            Connection::Http(http) => http.passes_lifetimes = true,
-            Connection::Resp(resp) => resp.passes_lifetimes = true,
-        }
-    }
-
     /// Like [`Self::read_requests`]. Calls `find_order` only for commands that depend on it.
     pub fn read_ordered_requests(
         &mut self,

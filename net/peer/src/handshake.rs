@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(me.check_peer(&me), Err(HandshakeError::SameNode));
         let other = PeerHandshake { cluster: 8, ..new_handshake(2) };
         assert_eq!(me.check_peer(&other), Err(HandshakeError::ClusterMismatch));
-        let newer = PeerHandshake { min_version: 10, max_version: 10, ..new_handshake(2) };
+        let newer = PeerHandshake { min_version: 11, max_version: 11, ..new_handshake(2) };
         assert_eq!(me.check_peer(&newer), Err(HandshakeError::VersionMismatch));
         for error in [
             HandshakeError::VersionMismatch,

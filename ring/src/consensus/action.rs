@@ -451,12 +451,7 @@ impl<'a> Subject<'a> {
         let now = self.stamp.to_hlc();
         let Write { max_value_bytes, can_have_imports, surroundings, .. } = *self.write;
         let issuer = Issuer { last_dot, now, max_value_bytes, can_have_imports };
-        let surroundings = Surroundings {
-            wall_micros,
-            can_write_notes: true,
-            can_have_expired: true,
-            ..surroundings
-        };
+        let surroundings = Surroundings { wall_micros, can_have_expired: true, ..surroundings };
         (issuer, surroundings)
     }
 

@@ -20,7 +20,7 @@ pub enum ScriptAccess {
     Write,
 }
 
-/// What a [`ScriptCall`] runs. All but the first need [`ClusterVersion::STEPS`](crate::topology::ClusterVersion::STEPS).
+/// What a [`ScriptCall`] runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScriptForm {
     Lua,

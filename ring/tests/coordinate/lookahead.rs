@@ -24,7 +24,7 @@ struct Cluster {
     keys: Vec<BTreeSet<Vec<u8>>>,
     /// The partitions that node 0 refuses.
     incomplete: BTreeSet<u16>,
-    is_first_version: bool,
+    lacks_lookahead: bool,
     /// Each response comes with another topology.
     is_changing: bool,
     requests: usize,
@@ -52,7 +52,7 @@ impl ReplicaLookup for Cluster {
     }
 
     fn count_lookahead_nodes(&self) -> Option<usize> {
-        (!self.is_first_version).then_some(self.nodes)
+        (!self.lacks_lookahead).then_some(self.nodes)
     }
 }
 
@@ -164,8 +164,8 @@ fn few_keys_cost_at_most_one_request_per_data_core() {
 }
 
 #[test]
-fn first_cluster_version_requests_each_partition() {
-    let mut cluster = Cluster { is_first_version: true, ..Cluster::new(3, 64, 30) };
+fn placement_without_lookahead_requests_each_partition() {
+    let mut cluster = Cluster { lacks_lookahead: true, ..Cluster::new(3, 64, 30) };
     assert!(cluster.is_listed_exactly(1000));
     assert_eq!(cluster.requests, 2 * 64);
 }

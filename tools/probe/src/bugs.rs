@@ -347,7 +347,7 @@ crate::named_enum! {
         LostHistoryUnchanged = "lost-history-unchanged",
         /// A token that the application has chosen names any write of its key.
         TokenNotBound = "token-not-bound",
-        /// A repetition after the raise to cluster version 3 misses the attempt from before it.
+        /// A repetition misses an attempt whose token an earlier release has stored unbound.
         OtherFormIgnored = "other-form-ignored",
         /// A replica promises a ballot before the earlier writes of the key are synced.
         PromiseAwaitsNoSync = "promise-awaits-no-sync",

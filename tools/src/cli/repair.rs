@@ -24,8 +24,7 @@ pub struct RepairArgs {
     /// Repair only this keyspace. Defaults to that of --keyspace, or else to all.
     #[arg(value_name = "KEYSPACE")]
     pub name: Option<String>,
-    /// Compare every key, instead of those whose checksums differ. Reads all data. Before
-    /// `coronet cluster upgrade`, only this finds expiring values that a replica has missed.
+    /// Compare every key, instead of those whose checksums differ. Reads all data.
     #[arg(long)]
     pub full: bool,
     /// Print the result as JSON.

@@ -119,7 +119,7 @@ fn dump_and_verify_accept_an_intact_data_directory() {
         "generation 1: the engines are in gen-000001",
         "clean_shutdown: clean shutdown record, format 1",
         " UTC (",
-        "cluster: cluster state, format 5",
+        "cluster: cluster state, format 6",
         "rack \"attic\"",
         "  keyspace docs (",
         "ttl=300d",

@@ -139,7 +139,6 @@ fn change_of_expiry_neither_undoes_nor_fails_beside_a_write() {
 fn increments_get_unique_numbers_once_the_keyspace_is_linearizable() {
     let mut cluster = Cluster::start_with::<3>(3, SETTINGS);
     let addr = &cluster.addresses()[2];
-    run_line(addr, "cluster upgrade --yes");
     let mut clients = [0, 1].map(|node| Redis::connect(&mut cluster, node)).into_iter().flatten();
     let mut clients: [Redis; 4] = std::array::from_fn(|_| clients.next().unwrap());
     clients[0].send("SET n 100").read();
@@ -170,7 +169,6 @@ fn increments_get_unique_numbers_once_the_keyspace_is_linearizable() {
 fn setting_of_one_node_makes_the_databases_linearizable_on_all() {
     let mut cluster = Cluster::start_with::<3>(3, SETTINGS);
     let [addr, other, _] = &cluster.addresses()[..] else { unreachable!() };
-    run_line(addr, "cluster upgrade --yes");
     run_line(addr, "keyspace create db1");
     run_line(addr, "keyspace create db2 --w available");
     run_line(addr, "keyspace create own");

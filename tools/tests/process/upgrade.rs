@@ -30,13 +30,13 @@ fn read_status(node: &Server) -> Value {
 }
 
 #[test]
-fn standalone_node_starts_at_version_3() {
+fn standalone_node_starts_at_version_5() {
     let scratch = copy_samples();
     let dir = &scratch.path().join("node");
     assert!(can_go_back(dir));
     let node = Server::start(dir);
     assert!(!can_go_back(dir));
-    assert_eq!(read_status(&node)["cluster_version"], 3);
+    assert_eq!(read_status(&node)["cluster_version"], 5);
     run_line(&node.addr, "keyspace create later --w available");
     run_line(&node.addr, "put key value --keyspace later");
     node.kill9();
@@ -52,14 +52,12 @@ fn standalone_node_starts_at_version_3() {
         let listed = run_line(&node.addr, "keyspace ls");
         listed.lines().any(|line| line.starts_with(name) && line.contains("fifo_since="))
     };
-    assert!(!is_per_node("before"), "the previous release must read the definition");
-    assert!(run_line(&node.addr, "cluster upgrade --yes").contains("from 3 to 4"));
-    assert!(is_per_node("after"));
-    assert!(run_line(&node.addr, "cluster upgrade").contains("version 4 is the newest"));
+    assert!(is_per_node("queue"));
+    assert!(run_line(&node.addr, "cluster upgrade").contains("version 5 is the newest"));
 }
 
 #[test]
-fn cluster_reaches_version_3_while_a_node_is_down() {
+fn cluster_reaches_version_5_while_a_node_is_down() {
     let scratch = copy_samples();
     let peers = find_free_addresses::<3>();
     let dirs = [1, 2, 3].map(|n| scratch.path().join(format!("member-{n}")));
@@ -69,7 +67,7 @@ fn cluster_reaches_version_3_while_a_node_is_down() {
         Server::start_at(&find_free_addresses::<1>()[0], &dirs[n], &settings)
     };
     let nodes = [start(0), start(1)];
-    assert!(nodes.iter().all(|node| read_status(node)["cluster_version"] == 3));
+    assert!(nodes.iter().all(|node| read_status(node)["cluster_version"] == 5));
     wait_for_success("a conditional write succeeds", &nodes[0].addr, "put new value --if-absent");
     assert!(can_go_back(&dirs[2]));
     let last = start(2);

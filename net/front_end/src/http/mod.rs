@@ -80,7 +80,6 @@ pub(super) struct HttpConnection {
     tokens: TokenSource,
     pub(super) date: DateHeader,
     /// No further requests are read: the client or an error ended the connection.
-    pub(super) passes_lifetimes: bool,
     is_closed: bool,
     pub(super) is_next_request_last: bool,
 }
@@ -138,7 +137,6 @@ impl HttpConnection {
             stream: None,
             tokens,
             date: DateHeader::EPOCH,
-            passes_lifetimes: false,
             is_closed: false,
             is_next_request_last: false,
         }
@@ -262,10 +260,6 @@ impl HttpConnection {
         frames: &mut Vec<u8>,
     ) -> Result<bool, Refusal> {
         let mut call = request::decode(message, &self.limits, context.now)?;
-        if !self.passes_lifetimes {
-            call.header.expiry = call.header.resolve_expiry(|| context.now);
-            call.header.flags.set(coronet_wire::RequestFlags::LIFETIME, false);
-        }
         self.keyspaces.record_target(call.header.keyspace, message.head.target);
         let Some(headers) = &message.head.conditions else {
             self.last_get.record_request(input, message, &call);

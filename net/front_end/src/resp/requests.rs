@@ -19,7 +19,6 @@ pub(super) struct Requests<'a> {
     /// Microseconds since the Unix epoch.
     pub(super) now: u64,
     pub(super) is_explained: bool,
-    pub(super) passes_lifetimes: bool,
     pub(super) keyspace: KeyspaceId,
 }
 
@@ -138,7 +137,6 @@ impl Requests<'_> {
     #[inline]
     fn set_expiry(&self, header: &mut RequestHeader, timeout: Option<Timeout>) {
         if let Some(Timeout { at, lifetime }) = timeout {
-            let lifetime = lifetime.filter(|_| self.passes_lifetimes);
             header.expiry = Some(lifetime.map_or(at, Expiry));
             header.flags.set(RequestFlags::LIFETIME, lifetime.is_some());
         }

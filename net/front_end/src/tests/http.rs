@@ -129,7 +129,7 @@ fn put_becomes_the_typed_request() {
     assert_eq!(header.consistency.durability, Some(Durability::Buffered));
     assert_eq!(header.first_attempt, Some(NOW.now));
     assert!(frame.token.is_some());
-    assert_eq!(header.expiry, Some(Expiry(6_000)));
+    assert_eq!(header.resolve_expiry(|| NOW.now), Some(Expiry(6_000)));
     let put = PutBody { key: b"a/b/c", context: b"ctx", value: "caf\u{e9}".as_bytes() };
     assert_eq!(Request::decode(&frame, &LIMITS), Ok(Request::Put(put)));
 }
@@ -660,7 +660,7 @@ fn lifetime_is_read_as_people_type_it() {
     for (text, expiry) in valid.into_iter().chain(invalid) {
         let bytes = Connection::new().send_bytes(&build_writes(&format!("TTL: {text}"))[0]);
         assert_eq!(
-            parse_frames(&bytes).first().map(|put| put.header.expiry.unwrap()),
+            parse_frames(&bytes).first().map(|put| put.header.resolve_expiry(|| NOW.now).unwrap()),
             expiry,
             "{text}"
         );

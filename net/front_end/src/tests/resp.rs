@@ -158,7 +158,7 @@ impl Node {
                 reply.finish(|context| context.extend_from_slice(b"ctx"));
             }
             Request::Put(put) => {
-                let expiry = header.expiry.unwrap_or(Expiry::NEVER);
+                let expiry = header.resolve_expiry(|| NOW * 1000).unwrap_or(Expiry::NEVER);
                 self.stored.insert(put.key.to_vec(), (put.value.to_vec(), expiry));
                 PutReply::write(body, Hlc(1), |context| context.extend_from_slice(b"new"));
             }

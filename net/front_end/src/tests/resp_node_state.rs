@@ -65,7 +65,6 @@ impl Node {
         let scripts = NodeScripts {
             find_cache: &|| self.has_scripts.then(Arc::default),
             authorize: &|_, _| if self.has_right { Ok(true) } else { Err("NOPERM no".to_owned()) },
-            has_steps: &|| true,
             on_load: &|| {},
         };
         let context = ReadContext { now: 1, writes_are_ordered: false };

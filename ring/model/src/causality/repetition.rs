@@ -135,8 +135,8 @@ pub fn toggle_binding(token: &Token, change: &Change<'_>) -> Token {
     (u128::from_le_bytes(*token) ^ request).to_le_bytes()
 }
 
-/// The other form of a chosen token, if an earlier attempt has left it in `stored`. Nodes bind
-/// tokens from cluster version 3 on, and the attempts of a write may span the raise.
+/// The other form of a chosen token, if an earlier attempt has left it in `stored`. Releases
+/// before 0.2.0 have stored tokens unbound, and the attempts of a write may span the upgrade.
 pub fn find_other_form(stored: Option<&[u8]>, change: &Change<'_>) -> Option<Token> {
     let other = toggle_binding(change.token?, change);
     knows_token(&ObjectRef::decode(stored?).ok()?, &other).then_some(other)

@@ -16,13 +16,9 @@ impl ClusterVersion {
     /// Of a topology whose log has not raised it yet.
     pub const FIRST: ClusterVersion = ClusterVersion(1);
     /// The formats and messages that this release always uses, whatever the topology says.
-    pub const OLDEST: ClusterVersion = ClusterVersion(3);
+    pub const OLDEST: ClusterVersion = ClusterVersion(5);
     /// The newest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion(4);
-    /// The definition of a keyspace can have the option `fifo_since`.
-    pub const FIFO_SINCE: ClusterVersion = ClusterVersion(4);
-    /// A script call can be a command or a transaction, and nodes pass loaded scripts on.
-    pub const STEPS: ClusterVersion = ClusterVersion(4);
+    pub const NEWEST: ClusterVersion = ClusterVersion(5);
 
     /// The change by which an operator asks a node to raise the cluster to this version.
     pub fn encode_request(self) -> [u8; 2] {

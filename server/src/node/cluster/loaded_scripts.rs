@@ -9,7 +9,6 @@ use coronet_front_end::script::ScriptCache;
 use coronet_lsm::env::Nanos;
 use coronet_ring::NodeId;
 use coronet_ring::rpc::{Call, Reply};
-use coronet_ring::topology::ClusterVersion;
 
 use super::coordination::{Coordination, RpcPurpose};
 use super::discovery::{RETRY_INTERVAL, send_news};
@@ -36,9 +35,6 @@ impl LoadedScripts {
         members: &Members,
         coordination: &mut Coordination<impl NodeEnv>,
     ) {
-        if members.topology().is_none_or(|it| it.cluster_version() < ClusterVersion::STEPS) {
-            return;
-        }
         let (end, now) = (cache.count_loads() + 1, coordination.env().now());
         self.0.retain(|node, it| {
             members.member(*node).is_some_and(|member| member.version.generation == it.generation)

@@ -12,7 +12,7 @@ use super::fifo::Dating;
 
 /// Option: compaction policy in the syntax of `coronet_lsm`.
 pub(super) const COMPACTION: &str = "compaction";
-/// Option that the node adds to a FIFO policy from cluster version 4 on: since when the keyspace gives
+/// Option that the node adds to a FIFO policy: since when the keyspace gives
 /// its values an expiry, in milliseconds since the Unix epoch. Without it, the policy is *inherited*:
 /// no value lasts, and the size limit holds for each core.
 pub(super) const FIFO_SINCE: &str = "fifo_since";

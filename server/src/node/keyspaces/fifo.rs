@@ -39,16 +39,15 @@ impl Dating {
 }
 
 /// Completes a request that sets a policy. One that repeats an inherited policy leaves it so, and a
-/// restore names the option itself. `now` is `None` while the cluster version lacks the option.
-/// Returns whether the request needs it.
+/// restore names the option itself.
 pub fn add_fifo_since(
     request: &mut KeyspaceCommand,
     present: Option<&KeyspaceDefinition>,
-    now: Option<u64>,
-) -> bool {
+    now: u64,
+) {
     let named = request.settings.extract_if(.., |(name, _)| name == FIFO_SINCE).last();
     let Some((_, text)) = request.settings.iter().rfind(|(name, _)| name == COMPACTION) else {
-        return false;
+        return;
     };
     let policy = normalize_policy(text).parse().ok().filter(CompactionPolicy::is_fifo);
     let old =
@@ -58,11 +57,10 @@ pub fn add_fifo_since(
         (Some((_, named)), _) => named.parse().ok(),
         (None, None) => Some(0),
         (None, Some(old)) if old.policy == policy => old.fifo_since,
-        (None, Some(old)) => old.dating.and(old.fifo_since).or(Some(now.unwrap_or(0))),
+        (None, Some(old)) => old.dating.and(old.fifo_since).or(Some(now)),
     };
-    let value = since.filter(|_| now.is_some()).map(|since: u64| since.to_string());
+    let value = since.map(|since: u64| since.to_string());
     request.settings.push((FIFO_SINCE.to_owned(), value.unwrap_or_default()));
-    since.is_some()
 }
 
 #[cfg(test)]
@@ -72,7 +70,7 @@ mod tests {
     use super::*;
     use crate::node::keyspaces::{alter_definition, default_keyspace};
 
-    fn alter(old: &KeyspaceDefinition, settings: &str, now: Option<u64>) -> KeyspaceDefinition {
+    fn alter(old: &KeyspaceDefinition, settings: &str, now: u64) -> KeyspaceDefinition {
         let pairs = settings.split(' ').filter_map(|pair| pair.split_once(':'));
         let settings = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let name = old.name.clone();
@@ -82,9 +80,10 @@ mod tests {
     }
 
     #[test]
-    fn policy_stays_inherited_until_it_changes_in_a_cluster_that_knows_the_option() {
-        let inherited = alter(&default_keyspace(3), "compaction:fifo(ttl=1h,max=1GiB)", None);
-        let new = alter(&default_keyspace(3), "compaction:fifo(ttl=1h)", Some(5));
+    fn policy_stays_inherited_until_it_changes() {
+        let mut inherited = alter(&default_keyspace(3), "compaction:fifo(ttl=1h,max=1GiB)", 0);
+        inherited.options.retain(|(name, _)| name != FIFO_SINCE);
+        let new = alter(&default_keyspace(3), "compaction:fifo(ttl=1h)", 5);
         for (old, settings, expected) in [
             (&inherited, "w:all", None),
             (&inherited, "fifo_since:3", None),
@@ -94,7 +93,7 @@ mod tests {
             (&new, "compaction:fifo(max=1GiB) fifo_since:", None),
             (&new, "compaction:leveled", None),
         ] {
-            let settings_now = EngineSettings::parse(&alter(old, settings, Some(9)).options);
+            let settings_now = EngineSettings::parse(&alter(old, settings, 9).options);
             assert_eq!(settings_now.unwrap().fifo_since, expected, "{settings}");
         }
     }

@@ -217,7 +217,6 @@ fn linearizable_keyspace_takes_a_restore_and_an_import() {
 
     let target = Cluster::start_with::<3>(3, &[("CORONET_PARTITIONS", "16")]);
     let addr = &target.addresses()[0];
-    run_line(addr, "cluster upgrade --yes");
     run_line(addr, "keyspace set default --linearizable");
     run_line(addr, &format!("restore {repository}"));
     assert_same_contents(&read_samples(addr), &samples);

@@ -44,7 +44,6 @@ fn capped_n_follows_the_target_and_all_chosen_settings_return() {
     }
     let cluster = Cluster::start_with::<3>(3, SETTINGS);
     let addr = &cluster.addresses()[0];
-    run_line(addr, "cluster upgrade --yes");
     run_line(addr, &format!("restore {repository}"));
     let grown = read_definitions(addr);
     assert_eq!(format_quorums(&grown), "carts=3/2/2 default=3/2/2 locks=3/2/2 logs=3/2/available");

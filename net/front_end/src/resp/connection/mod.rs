@@ -41,7 +41,6 @@ pub(crate) struct RespConnection {
     tokens: TokenSource,
     session: Session,
     pub transactions: Transactions,
-    pub passes_lifetimes: bool,
     is_closed: bool,
     /// The node is about to stop, so no further command starts.
     pub is_held: bool,
@@ -67,7 +66,6 @@ impl RespConnection {
             session: Session::new((tokens.seed[0] >> 1) as i64),
             tokens,
             transactions: Transactions::default(),
-            passes_lifetimes: false,
             is_closed: false,
             is_held: false,
             name: OTHER_COMMAND,
@@ -361,7 +359,6 @@ impl RespConnection {
             tokens: &mut self.tokens,
             now,
             is_explained: false,
-            passes_lifetimes: self.passes_lifetimes,
             keyspace: self.session.keyspace,
         };
         self.is_closed |= self.pipeline.is_refused_login(reply);

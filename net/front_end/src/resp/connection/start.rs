@@ -49,7 +49,6 @@ impl RespConnection {
             tokens: &mut self.tokens,
             now: node.context.now,
             is_explained,
-            passes_lifetimes: self.passes_lifetimes,
             keyspace: self.session.keyspace,
         };
         let first_id = self.pipeline.next_request_id();

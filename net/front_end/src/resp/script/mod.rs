@@ -45,19 +45,13 @@ pub struct NodeScripts<'a> {
     /// Returns `None` if scripts are off.
     pub find_cache: &'a dyn Fn() -> Option<Arc<ScriptCache>>,
     pub authorize: Authorize<'a>,
-    /// Whether all nodes know the [forms](ScriptForm) other than Lua.
-    pub has_steps: &'a dyn Fn() -> bool,
     /// Called after SCRIPT LOAD.
     pub on_load: &'a dyn Fn(),
 }
 
 impl NodeScripts<'_> {
-    pub(crate) const OFF: Self = NodeScripts {
-        find_cache: &|| None,
-        authorize: &|_, _| Ok(false),
-        has_steps: &|| true,
-        on_load: &|| {},
-    };
+    pub(crate) const OFF: Self =
+        NodeScripts { find_cache: &|| None, authorize: &|_, _| Ok(false), on_load: &|| {} };
 }
 
 pub fn describe_script_refusal(reason: &str) -> String {
@@ -206,12 +200,7 @@ impl<'a> ScriptCommand<'a> {
         caller: &Caller<'_>,
         requests: &mut Requests<'_>,
     ) -> Result<Task, String> {
-        let ScriptCommand { name, key, arguments, .. } = self;
-        if !(caller.scripts.has_steps)() {
-            return Err(format!(
-                "UNSUPPORTED ERR {name} needs cluster version 4: finish the upgrade of the nodes"
-            ));
-        }
+        let ScriptCommand { key, arguments, .. } = self;
         let (access, is_resp3) = (ScriptAccess::Write, caller.is_resp3);
         let call = ScriptCall { access, form, is_resp3, key, source: &[], arguments }.encode();
         check_size("arguments have", call.len(), caller.max_bytes)?;

@@ -220,7 +220,7 @@ mod tests {
         origin.sibling.take_if(|_| !names_sibling);
         let parts = [None, Some(Mutation::assign("10")), Some(Mutation::increment(1))];
         let issuer = build_issuer(2, 1000);
-        let around = Surroundings { can_write_notes: true, ..Surroundings::default() };
+        let around = Surroundings::default();
         let mut counter = Vec::new();
         apply_parts(
             stored,
@@ -276,8 +276,7 @@ mod tests {
             let issuer = build_issuer(actor, micros);
             let (kind, value) = (WriteKind::Mutation, Mutation::increment(100).encode());
             let change = Change { kind, value: Some(&value), ..Change::default() };
-            let around =
-                Surroundings { wall_micros: micros, can_write_notes: true, ..Default::default() };
+            let around = Surroundings { wall_micros: micros, ..Default::default() };
             let mut object = Vec::new();
             crate::data_types::apply_in(stored, &change, issuer, around, &mut object).unwrap();
             object

@@ -15,7 +15,7 @@ use super::mutation::{MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 use super::path::Targets;
 use super::receipts::{Receipt, hash_write};
 use super::removal::{find_read_writes, list_write_targets};
-use super::shares::{MAX_DEDUCTION_BYTES, Shares};
+use super::shares::MAX_DEDUCTION_BYTES;
 use super::state::{ChosenExpiry, Content, EntryKey, Removal, TypedState, clamp_count};
 use crate::causality::object;
 use crate::causality::retired::MAX_ACTORS_OF_ONLY_NODE;
@@ -44,8 +44,6 @@ pub struct Issuer {
 pub struct Surroundings {
     /// The wall clock, which judges expiry.
     pub wall_micros: u64,
-    /// Without notes, a state is one that release 4d45d51d has stored.
-    pub can_write_notes: bool,
     /// Whether another node, of any region, may have a copy or apply an attempt.
     pub has_peers: bool,
     /// Whether the cluster has a partner region now.
@@ -79,7 +77,7 @@ pub fn apply(
     apply_at(stored_bytes, change, issuer, issuer.now.micros(), into)
 }
 
-/// [`apply_in`] without notes and peers.
+/// [`apply_in`] without peers.
 pub fn apply_at(
     stored_bytes: Option<&[u8]>,
     change: &Change<'_>,
@@ -308,9 +306,7 @@ impl<'a> TypedWrite<'a> {
         let conflicts =
             if self.change.replace { Conflicts::LastWriteWins } else { Conflicts::Siblings };
         let mut values = select_visible(&self.stored, conflicts, self.wall.micros() / 1000);
-        // Without notes, the increments would hide the register.
-        let can_add = self.surroundings.can_write_notes
-            && self.mutation.is_some_and(|it| matches!(it.op, MutationOp::Increment(_)));
+        let can_add = self.mutation.is_some_and(|it| matches!(it.op, MutationOp::Increment(_)));
         let is_wrong = |path: &'a Vec<u8>| {
             self.state.has_other_type(path) && !(can_add && self.state.has_number_register(path))
         };
@@ -340,13 +336,13 @@ impl<'a> TypedWrite<'a> {
     }
 
     fn update_lifetime(&mut self) {
-        let Surroundings { wall_micros, can_write_notes, can_have_expired, .. } = self.surroundings;
+        let Surroundings { wall_micros, can_have_expired, .. } = self.surroundings;
         let can_expire = can_have_expired
             || self.change.ttl.is_some()
             || self.change.expiry.is_some()
             || self.state.expiry.is_some()
             || !self.state.lifetime.expired.is_empty();
-        if can_write_notes && can_expire {
+        if can_expire {
             self.state.record_write_time(&self.stored.vector(), self.dot, wall_micros / 1000);
         } else {
             self.state.lifetime = Lifetime::default();
@@ -354,9 +350,6 @@ impl<'a> TypedWrite<'a> {
     }
 
     fn consolidate_actors(&mut self) {
-        if !self.surroundings.can_write_notes {
-            return;
-        }
         if !self.surroundings.has_peers && self.state.seen.len() > MAX_ACTORS_OF_ONLY_NODE {
             self.state.consolidate_at_once(self.dot);
         } else {
@@ -460,21 +453,16 @@ impl<'a> TypedWrite<'a> {
         self.state.evict_removals(if has_peers { stable_point } else { self.hlc.micros() });
         self.state.evict_deductions(self.dot, stable_point, has_peers);
         self.state.fold_shares();
-        if !self.surroundings.can_write_notes && self.state.consolidation.is_none() {
-            self.state.shares = Shares::default();
-        }
     }
 
     /// The expiry that a client has set lasts as long as the value; without one, each write starts
-    /// the keyspace's time to live again. Without notes that counts from the timestamp, by which
-    /// [`TypedState::load`] then tells a concurrent write from one after the expiry.
+    /// the keyspace's time to live again.
     fn update_expiry(&mut self) -> Expiry {
         let requested =
             self.change.expiry.map(|expiry| ChosenExpiry { chosen_at: self.hlc, expiry });
         self.state.expiry = requested.or(self.state.expiry).filter(|_| self.state.has_value(&[]));
         self.state.origin = self.state.origin.filter(|_| self.state.has_value(&[]));
-        let now = if self.surroundings.can_write_notes { self.wall } else { self.hlc };
-        self.state.expiry.map_or(Expiry::after(now, self.change.ttl), |chosen| chosen.expiry)
+        self.state.expiry.map_or(Expiry::after(self.wall, self.change.ttl), |chosen| chosen.expiry)
     }
 
     /// Whether the sibling is outside the context of a deletion, which leaves it.

@@ -44,8 +44,7 @@ impl Awaited {
             Reply::Counters(facts) => facts.iter().find(|it| it.0 == name).map(|it| it.1),
             _ => Some(0),
         };
-        // Release 0.2.0 reports no version.
-        let has_stored = |version| find(STORED_VERSION).is_none_or(|stored| stored >= version);
+        let has_stored = |version| find(STORED_VERSION) >= Some(version);
         match self {
             // A replica checks for an incomplete partition only in a keyspace that it has.
             Awaited::Keyspace => {

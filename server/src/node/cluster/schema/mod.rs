@@ -21,7 +21,6 @@ use coronet_net::codec::KeyspaceAction;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition, REUSE_NAME};
 use coronet_ring::rpc::Reply;
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionMap, Topology};
 
 use crate::node::NodeEnv;
@@ -294,18 +293,7 @@ impl<E: NodeEnv> Schema<E> {
         let known = membership.members().gossip().definitions().get(&id);
         let known = known.filter(|keyspace| keyspace.name == request.name).cloned();
         let present = known.or((request.name == DEFAULT_NAME).then(|| self.default_keyspace()));
-        let version = membership.members().topology().map(Topology::cluster_version);
-        let version = version.unwrap_or(ClusterVersion::FIRST);
-        let now =
-            (version >= ClusterVersion::FIFO_SINCE).then(|| membership.clock().now_micros() / 1000);
-        // A new cluster raises its version by itself.
-        if add_fifo_since(&mut request, present.as_ref(), now)
-            && now.is_none()
-            && version < membership.upgrade().pledge()
-        {
-            let text = "the cluster is raising its version, which a FIFO policy waits for: retry";
-            return Err((ErrorCode::Busy, text.to_owned()));
-        }
+        add_fifo_since(&mut request, present.as_ref(), membership.clock().now_micros() / 1000);
         let request = &request;
         let definition = match (request.action, present) {
             (KeyspaceAction::Drop, _) if request.name == DEFAULT_NAME => {

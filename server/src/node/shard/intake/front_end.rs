@@ -16,7 +16,6 @@ impl<E: NodeEnv> Intake<E> {
         let config = FrontEndConfig { limits: *self.context.wire_limits(), partitions };
         let seed = [self.context.env().random(), self.context.env().random()];
         let mut front_end = FrontEnd::new(protocol, config, seed);
-        front_end.pass_on_lifetimes();
         front_end.limit_transactions(self.context.resp_settings().transactions);
         if self.resp.is_held() {
             front_end.hold_commands();
@@ -82,7 +81,6 @@ impl<E: NodeEnv> Intake<E> {
                     NodeScripts {
                         find_cache: &|| self.resp.scripts(),
                         authorize: &authorize,
-                        has_steps: &|| self.resp.has_steps(),
                         on_load: &|| self.context.send_resp_news(RespNews::ScriptLoaded),
                     },
                 );

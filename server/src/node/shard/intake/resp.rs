@@ -10,7 +10,6 @@ use coronet_front_end::FrontEnd;
 use coronet_front_end::script::ScriptCache;
 use coronet_front_end::view::{CommandCounts, Figures, KeySample, NodeView, Refusals};
 use coronet_lsm::env::Nanos;
-use coronet_ring::topology::ClusterVersion;
 
 use crate::node::NodeEnv;
 use crate::node::message::RespNews;
@@ -64,14 +63,6 @@ impl<E: NodeEnv> RespClients<E> {
 
     pub(super) fn scripts(&self) -> Option<Arc<ScriptCache>> {
         self.scripts.borrow().clone()
-    }
-
-    pub(super) fn has_steps(&self) -> bool {
-        self.context.is_alone()
-            || self
-                .context
-                .topology()
-                .is_some_and(|it| it.cluster_version() >= ClusterVersion::STEPS)
     }
 
     pub(super) fn record_cluster_client(&self) {

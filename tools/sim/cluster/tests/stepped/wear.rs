@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use coronet_ring::causality::object::count_actors;
 use coronet_ring::causality::update::{self, Change, WriteKind};
-use coronet_ring::data_types::{self, Issuer, Mutation, TypedValue, read_value};
+use coronet_ring::data_types::{self, Issuer, Mutation, Surroundings, TypedValue, read_value};
 use coronet_ring::rpc::{AppliedWrite, Call, ClientWrite, Durability, Reply};
 use coronet_ring::{Actor, Cycle, Dot, Hlc, Horizon, ObjectRef};
 use coronet_server::node::{CollectionTask, CoreMessage, ShardConfig, ShardRequest};
@@ -19,13 +19,17 @@ fn build_write(kind: WriteKind) -> ClientWrite {
 fn build_worn_object(kind: WriteKind, actors: u64) -> Vec<u8> {
     let value = build_write(kind).value;
     let change = Change { kind, value: value.as_deref(), replace: true, ..Change::default() };
+    // With a partner region, so many actors begin no consolidation.
+    let around = Surroundings { has_peers: true, has_partners: true, ..Surroundings::default() };
     let mut stored = None;
     for number in 1000..1000 + actors {
         let (last_dot, now) = (Dot::new(Actor(number), 0), Hlc::from_micros(number));
         let issuer = Issuer { last_dot, now, max_value_bytes: 1 << 20, can_have_imports: false };
         let mut next = Vec::new();
         match kind.is_mutation() {
-            true => data_types::apply(stored.as_deref(), &change, issuer, &mut next).unwrap(),
+            true => {
+                data_types::apply_in(stored.as_deref(), &change, issuer, around, &mut next).unwrap()
+            }
             false => update::apply(stored.as_deref(), &change, last_dot, now, &mut next).unwrap(),
         };
         stored = Some(next);

@@ -36,7 +36,7 @@ fn create_replicas<const N: usize>() -> [Replica; N] {
         copy: None,
         clock: Rc::clone(&clock),
         can_have_imports: false,
-        surroundings: Surroundings { can_write_notes: true, ..Surroundings::default() },
+        surroundings: Surroundings::default(),
         hybrid_lead: 0,
     })
 }

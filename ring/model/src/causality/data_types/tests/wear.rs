@@ -31,10 +31,11 @@ fn plain_key_of_300_actors_rejects_ghosts_and_retains_concurrent_writes() {
 #[test]
 fn counter_that_a_release_has_worn_out_takes_writes_and_shrinks() {
     let [mut a] = create_peers();
-    a.surroundings.can_write_notes = false;
+    // With a partner region, so many actors begin no consolidation.
+    a.surroundings.has_partners = true;
     wear_out(&mut a, 224, |a| increment_often(a, 1));
     let old_context = a.read_context();
-    a.surroundings.can_write_notes = true;
+    a.surroundings.has_partners = false;
     wear_out(&mut a, 76, |a| increment_often(a, 1));
 
     let trimmed = a.read_context();

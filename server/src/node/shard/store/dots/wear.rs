@@ -92,7 +92,6 @@ impl<E: NodeEnv> Dots<E> {
     pub fn describe_surroundings(&self, keyspace: KeyspaceId, wall_micros: u64) -> Surroundings {
         Surroundings {
             wall_micros,
-            can_write_notes: true,
             has_peers: self.context.has_peers(),
             has_partners: self.context.has_partners(),
             has_stale_nodes: self
