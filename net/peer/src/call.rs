@@ -1,22 +1,27 @@
 //! Encodes the fields of a request that depend on its call.
 
-use coronet_ring::bytes::Reader;
+use std::sync::Arc;
+
+use coronet_ring::bytes::{Reader, read_text, write_text};
+use coronet_ring::collection::collected::CollectedDots;
+use coronet_ring::gossip::member::MAX_ADDRESS_BYTES;
 use coronet_ring::leaves::LeafSet;
 use coronet_ring::region::message::RelayRequest;
-use coronet_ring::rpc::inventory::InventoryRequest;
+use coronet_ring::rpc::inventory::{InventoryRequest, TotalsRequest};
 use coronet_ring::rpc::listing::{ChunkLimit, KnownKeys};
-use coronet_ring::rpc::step::HandoverRequest;
-use coronet_ring::rpc::{Call, ClientWrite, Durability, MAX_MONOTONIC_INLINE_BYTES};
+use coronet_ring::rpc::operation::Operation;
+use coronet_ring::rpc::step::{EncodedStep, HandoverRequest, RegisterPage};
+use coronet_ring::rpc::sums::SumsRequest;
+use coronet_ring::rpc::{Advertisement, Call, Durability, RespAddress};
 use coronet_ring::{Actor, Cycle, Dot, NodeId};
 
-use super::disguise::{self, write_as_cursor, write_as_delta};
 use super::fields::{
-    DecodeResult, borrow_bytes, read_bool, read_bytes, read_option, require_field, write_bytes,
-    write_option, write_sized,
+    DecodeResult, borrow_bytes, read_bool, read_bytes, read_option, read_sized, require_field,
+    write_bytes, write_option, write_part, write_sized,
 };
 use super::message::MessageError;
-use super::preface::{split_preface, write_preface};
-use super::{feed, kinds, numbered};
+use super::write::{read_client_write, read_preface, write_client_write, write_preface};
+use super::{feed, kinds};
 
 fn write_durability_and_hint(durability: Durability, hint_for: Option<NodeId>, into: &mut Vec<u8>) {
     into.push(durability as u8);
@@ -25,132 +30,121 @@ fn write_durability_and_hint(durability: Durability, hint_for: Option<NodeId>, i
     });
 }
 
-fn write_read(max_inline_bytes: u32, into: &mut Vec<u8>) -> u8 {
-    into.extend_from_slice(&max_inline_bytes.to_le_bytes());
-    kinds::REQUEST_READ
-}
-
 /// Returns the kind of the message.
 pub(super) fn write_call(call: &Call, into: &mut Vec<u8>) -> u8 {
     match call {
         Call::Apply { write, preface, durability, hint_for } => {
-            write_option(write.value.as_deref(), into, write_bytes);
-            write_sized(preface.count_copy_bytes(), into, |into| {
-                write_preface(preface, into);
-                into.extend_from_slice(&write.context);
-            });
-            into.push(u8::from(write.replace));
-            write_option(write.token.as_ref(), into, |token, into| into.extend_from_slice(token));
+            write_client_write(write, into);
+            write_preface(preface, into);
             write_durability_and_hint(*durability, *hint_for, into);
-            kinds::REQUEST_APPLY
+            kinds::CALL_APPLY
         }
         Call::Merge { object, durability, hint_for } => {
             write_bytes(object, into);
             write_durability_and_hint(*durability, *hint_for, into);
-            kinds::REQUEST_MERGE
+            kinds::CALL_MERGE
         }
         Call::MergeDelta { delta, durability, hint_for } => {
             write_bytes(delta, into);
             write_durability_and_hint(*durability, *hint_for, into);
-            kinds::REQUEST_MERGE_DELTA
+            kinds::CALL_MERGE_DELTA
         }
-        Call::Read { max_inline_bytes } => write_read(*max_inline_bytes, into),
-        Call::MonotonicRead { is_whole: false } => write_read(MAX_MONOTONIC_INLINE_BYTES, into),
-        Call::MonotonicRead { is_whole: true } => write_read(disguise::MONOTONIC_WHOLE_BYTES, into),
-        Call::Fetch => kinds::REQUEST_FETCH,
+        Call::Read { max_inline_bytes } => {
+            into.extend_from_slice(&max_inline_bytes.to_le_bytes());
+            kinds::CALL_READ
+        }
+        Call::MonotonicRead { is_whole } => {
+            into.push(u8::from(*is_whole));
+            kinds::CALL_MONOTONIC_READ
+        }
+        Call::Fetch => kinds::CALL_FETCH,
         Call::List { prefix, after, limit } => {
             write_bytes(prefix, into);
             write_option(after.as_deref(), into, write_bytes);
             into.extend_from_slice(&limit.keys.to_le_bytes());
             into.extend_from_slice(&limit.lookahead.to_le_bytes());
-            kinds::REQUEST_LIST
+            kinds::CALL_LIST
         }
         Call::ReadFeed(read) => {
             feed::write_log_read(read, into);
-            kinds::REQUEST_READ_FEED
+            kinds::CALL_READ_FEED
         }
         Call::SumLeaves { known_total } => {
             write_option(known_total.as_ref(), into, |total, into| {
                 into.extend_from_slice(&total.to_le_bytes());
             });
-            kinds::REQUEST_SUM_LEAVES
+            kinds::CALL_SUM_LEAVES
         }
         Call::ListLeaves { leaves, after, is_transfer, known } => {
             leaves.write(into);
             into.push(u8::from(*is_transfer));
             write_option(after.as_deref(), into, write_bytes);
             write_option(known.as_deref(), into, write_known_keys);
-            kinds::REQUEST_LIST_LEAVES
+            kinds::CALL_LIST_LEAVES
         }
         Call::ListGarbage { cycle, after } => {
             into.extend_from_slice(&cycle.0.to_le_bytes());
             write_option(after.as_deref(), into, write_bytes);
-            kinds::REQUEST_LIST_GARBAGE
+            kinds::CALL_LIST_GARBAGE
         }
         Call::ListForgotten { after } => {
             write_option(after.as_deref(), into, write_bytes);
-            kinds::REQUEST_LIST_FORGOTTEN
+            kinds::CALL_LIST_FORGOTTEN
         }
         Call::TakeOver { copy } => {
             write_option(copy.as_deref(), into, write_bytes);
-            kinds::REQUEST_TAKE_OVER
+            kinds::CALL_TAKE_OVER
         }
         Call::DropGhosts { dots } => {
             write_dots(dots, into);
-            kinds::REQUEST_DROP_GHOSTS
+            kinds::CALL_DROP_GHOSTS
         }
         Call::Relay(request) => {
             request.write(into);
-            kinds::REQUEST_RELAY
+            kinds::CALL_RELAY
         }
-        Call::Sums(request) => write_as_cursor(disguise::SUMS, into, |into| request.write(into)),
+        Call::Sums(request) => write_part(kinds::CALL_SUMS, into, |into| request.write(into)),
         Call::Handover(HandoverRequest::List(leaf)) => {
-            write_as_cursor(disguise::LIST_REGISTERS, into, |into| into.push(*leaf))
+            into.push(*leaf);
+            kinds::CALL_LIST_REGISTERS
         }
         Call::Handover(HandoverRequest::Adopt(page)) => {
-            write_as_cursor(disguise::ADOPT_REGISTERS, into, |into| page.write(into))
+            write_part(kinds::CALL_ADOPT_REGISTERS, into, |into| page.write(into))
         }
         Call::ExchangeCollected(bound) => {
-            write_as_cursor(disguise::COLLECTED, into, |into| bound.write(into))
+            write_part(kinds::CALL_EXCHANGE_COLLECTED, into, |into| bound.write(into))
         }
         Call::Inventory(InventoryRequest::Totals(request)) => {
-            write_as_cursor(disguise::TOTALS, into, |into| request.write(into))
+            request.write(into);
+            kinds::CALL_LIST_TOTALS
         }
         Call::Inventory(InventoryRequest::Garbage(cycle)) => {
-            write_as_cursor(disguise::GARBAGE, into, |into| into.extend(cycle.0.to_le_bytes()))
+            into.extend_from_slice(&cycle.0.to_le_bytes());
+            kinds::CALL_LIST_GARBAGE_PLACES
         }
-        Call::Step(step) => disguise::write_step(step.as_bytes(), into),
+        Call::Step(step) => {
+            write_bytes(step.as_bytes(), into);
+            kinds::CALL_STEP
+        }
         Call::Forward(operation) => {
-            let bytes = operation.estimate_bytes();
-            let Some(write) = &operation.write else {
-                return write_as_delta(bytes, into, |into| {
-                    into.push(disguise::TAG_FORWARD);
-                    operation.encode(into)
-                });
-            };
-            numbered::write_call(numbered::CALL_FORWARD, bytes, into, |into| {
-                write.terms.write(into);
-                operation.encode(into);
-            })
+            write_sized(operation.estimate_bytes(), into, |into| operation.encode(into));
+            kinds::CALL_FORWARD
         }
-        Call::DescribeKeyspace => {
-            numbered::write_call(numbered::CALL_DESCRIBE_KEYSPACE, 0, into, |_| {})
+        Call::DescribeKeyspace => kinds::CALL_DESCRIBE_KEYSPACE,
+        Call::Compact { starts } => {
+            into.push(u8::from(*starts));
+            kinds::CALL_COMPACT
         }
-        Call::Compact { starts } => numbered::write_call(numbered::CALL_COMPACT, 0, into, |into| {
-            into.push((*starts).into())
-        }),
-        Call::Advertise(it) => numbered::write_call(numbered::CALL_ADVERTISE, 0, into, |into| {
-            numbered::write_advertisement(it, into)
-        }),
+        Call::Advertise(advertisement) => {
+            write_advertisement(advertisement, into);
+            kinds::CALL_ADVERTISE
+        }
         Call::LoadScripts(texts) => {
-            numbered::write_call(numbered::CALL_LOAD_SCRIPTS, texts.len(), into, |into| {
-                coronet_ring::bytes::write_string(texts, into)
-            })
+            write_bytes(texts, into);
+            kinds::CALL_LOAD_SCRIPTS
         }
         // The first two stay within a node.
-        Call::HintPartition { .. } | Call::Decide(_) | Call::Unknown => {
-            numbered::write_call(numbered::UNKNOWN, 0, into, |_| {})
-        }
+        Call::HintPartition { .. } | Call::Decide(_) | Call::Unknown => kinds::CALL_UNKNOWN,
     }
 }
 
@@ -166,43 +160,31 @@ fn read_hint_target(reader: &mut Reader<'_>) -> DecodeResult<Option<NodeId>> {
     read_option(reader, "hint", |reader| require_field(reader.u128()).map(NodeId))
 }
 
-pub(super) fn read_call(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Call> {
-    Ok(match kind {
-        kinds::REQUEST_APPLY => {
-            let value = read_option(reader, "value", read_bytes)?;
-            let context = borrow_bytes(reader)?;
-            let replace = read_bool(reader, "replace")?;
-            let token = read_option(reader, "token", |reader| require_field(reader.array::<16>()))?;
-            let (durability, hint_for) = (read_durability(reader)?, read_hint_target(reader)?);
-            let Some((preface, context)) = split_preface(context) else { return Ok(Call::Unknown) };
-            let context = context.to_vec();
-            let write = ClientWrite { value, context, replace, token, ..ClientWrite::default() };
-            Call::Apply { write, preface, durability, hint_for }
-        }
-        kinds::REQUEST_MERGE => Call::Merge {
+/// `None` for a kind that this release does not know.
+pub(super) fn read_call(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Option<Call>> {
+    Ok(Some(match kind {
+        kinds::CALL_APPLY => Call::Apply {
+            write: read_client_write(reader)?,
+            preface: read_preface(reader)?,
+            durability: read_durability(reader)?,
+            hint_for: read_hint_target(reader)?,
+        },
+        kinds::CALL_MERGE => Call::Merge {
             object: read_bytes(reader)?,
             durability: read_durability(reader)?,
             hint_for: read_hint_target(reader)?,
         },
-        kinds::REQUEST_MERGE_DELTA => {
-            let delta = borrow_bytes(reader)?;
-            let (durability, hint_for) = (read_durability(reader)?, read_hint_target(reader)?);
-            disguise::find_in_delta(delta).unwrap_or_else(|| Call::MergeDelta {
-                delta: delta.to_vec(),
-                durability,
-                hint_for,
-            })
-        }
-        kinds::REQUEST_READ => disguise::identify_read(require_field(reader.u32())?),
-        kinds::REQUEST_RELAY => Call::Relay(require_field(RelayRequest::read(reader))?),
-        kinds::REQUEST_NUMBERED => {
-            let number = require_field(reader.u16())?;
-            numbered::read_call(number, &mut Reader::new(borrow_bytes(reader)?))
-                .unwrap_or(Call::Unknown)
-        }
-        kinds::REQUEST_FETCH => Call::Fetch,
-        kinds::REQUEST_READ_FEED => Call::ReadFeed(feed::read_log_read(reader)?),
-        kinds::REQUEST_LIST => Call::List {
+        kinds::CALL_MERGE_DELTA => Call::MergeDelta {
+            delta: read_bytes(reader)?,
+            durability: read_durability(reader)?,
+            hint_for: read_hint_target(reader)?,
+        },
+        kinds::CALL_READ => Call::Read { max_inline_bytes: require_field(reader.u32())? },
+        kinds::CALL_MONOTONIC_READ => Call::MonotonicRead { is_whole: read_bool(reader, "whole")? },
+        kinds::CALL_RELAY => Call::Relay(require_field(RelayRequest::read(reader))?),
+        kinds::CALL_FETCH => Call::Fetch,
+        kinds::CALL_READ_FEED => Call::ReadFeed(feed::read_log_read(reader)?),
+        kinds::CALL_LIST => Call::List {
             prefix: read_bytes(reader)?,
             after: read_option(reader, "position", read_bytes)?,
             limit: ChunkLimit {
@@ -210,32 +192,77 @@ pub(super) fn read_call(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Call>
                 lookahead: require_field(reader.u16())?,
             },
         },
-        kinds::REQUEST_SUM_LEAVES => {
+        kinds::CALL_SUM_LEAVES => {
             let known_total = read_option(reader, "total", |reader| require_field(reader.u64()))?;
             Call::SumLeaves { known_total }
         }
-        kinds::REQUEST_UNUSED => Call::Unknown,
-        kinds::REQUEST_TAKE_OVER => {
-            Call::TakeOver { copy: read_option(reader, "copy", read_bytes)? }
+        kinds::CALL_TAKE_OVER => Call::TakeOver { copy: read_option(reader, "copy", read_bytes)? },
+        kinds::CALL_LIST_FORGOTTEN => {
+            Call::ListForgotten { after: read_option(reader, "position", read_bytes)? }
         }
-        kinds::REQUEST_LIST_FORGOTTEN => {
-            let after = read_option(reader, "position", read_bytes)?;
-            after
-                .as_deref()
-                .and_then(disguise::find_in_cursor)
-                .unwrap_or(Call::ListForgotten { after })
-        }
-        kinds::REQUEST_DROP_GHOSTS => Call::DropGhosts { dots: require_field(read_dots(reader))? },
-        kinds::REQUEST_LIST_GARBAGE => Call::ListGarbage {
+        kinds::CALL_DROP_GHOSTS => Call::DropGhosts { dots: require_field(read_dots(reader))? },
+        kinds::CALL_LIST_GARBAGE => Call::ListGarbage {
             cycle: Cycle(require_field(reader.u64())?),
             after: read_option(reader, "position", read_bytes)?,
         },
-        _ => Call::ListLeaves {
+        kinds::CALL_LIST_LEAVES => Call::ListLeaves {
             leaves: require_field(LeafSet::read(reader))?,
             is_transfer: read_bool(reader, "transfer")?,
             after: read_option(reader, "position", read_bytes)?,
             known: read_option(reader, "known keys", read_known_keys)?.map(Box::new),
         },
+        kinds::CALL_SUMS => Call::Sums(read_sized(reader, "request for sums", SumsRequest::read)?),
+        kinds::CALL_LIST_REGISTERS => {
+            Call::Handover(HandoverRequest::List(require_field(reader.u8())?))
+        }
+        kinds::CALL_ADOPT_REGISTERS => {
+            let page = read_sized(reader, "page of registers", RegisterPage::read)?;
+            Call::Handover(HandoverRequest::Adopt(page))
+        }
+        kinds::CALL_EXCHANGE_COLLECTED => {
+            Call::ExchangeCollected(read_sized(reader, "bound", CollectedDots::read)?)
+        }
+        kinds::CALL_LIST_TOTALS => {
+            Call::Inventory(InventoryRequest::Totals(require_field(TotalsRequest::read(reader))?))
+        }
+        kinds::CALL_LIST_GARBAGE_PLACES => {
+            Call::Inventory(InventoryRequest::Garbage(Cycle(require_field(reader.u64())?)))
+        }
+        kinds::CALL_STEP => decode_step(borrow_bytes(reader)?),
+        kinds::CALL_FORWARD => {
+            Call::Forward(Arc::new(read_sized(reader, "operation", Operation::read)?))
+        }
+        kinds::CALL_DESCRIBE_KEYSPACE => Call::DescribeKeyspace,
+        kinds::CALL_COMPACT => Call::Compact { starts: read_bool(reader, "start")? },
+        kinds::CALL_ADVERTISE => {
+            Call::Advertise(Box::new(require_field(read_advertisement(reader))?))
+        }
+        kinds::CALL_LOAD_SCRIPTS => Call::LoadScripts(borrow_bytes(reader)?.into()),
+        _ => return Ok(None),
+    }))
+}
+
+/// A record passes a step on unread, so the replica refuses a malformed one, and the link stays.
+pub(super) fn decode_step(bytes: &[u8]) -> Call {
+    EncodedStep::copy_from(bytes).map_or(Call::Unknown, Call::Step)
+}
+
+fn write_advertisement(advertisement: &Advertisement, into: &mut Vec<u8>) {
+    let Advertisement { node, generation, address, is_ready, has_cluster_clients } = advertisement;
+    into.extend(node.0.to_le_bytes());
+    into.extend(generation.to_le_bytes());
+    write_text(&address.host, into);
+    into.extend(address.port.to_le_bytes());
+    into.extend([*is_ready, *has_cluster_clients].map(u8::from));
+}
+
+fn read_advertisement(reader: &mut Reader<'_>) -> Option<Advertisement> {
+    Some(Advertisement {
+        node: NodeId(reader.u128()?),
+        generation: reader.u64()?,
+        address: RespAddress { host: read_text(reader, MAX_ADDRESS_BYTES)?, port: reader.u16()? },
+        is_ready: reader.u8()? != 0,
+        has_cluster_clients: reader.u8()? != 0,
     })
 }
 

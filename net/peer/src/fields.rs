@@ -34,6 +34,12 @@ fn reserve_if_large(bytes: usize, into: &mut Vec<u8>) {
     }
 }
 
+/// Writes the only part of a message, and returns its kind.
+pub(super) fn write_part(kind: u8, into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> u8 {
+    write_sized(0, into, write);
+    kind
+}
+
 pub(super) fn write_option<T: ?Sized>(
     value: Option<&T>,
     into: &mut Vec<u8>,
@@ -51,6 +57,16 @@ pub(super) fn require_field<T>(value: Option<T>) -> DecodeResult<T> {
 
 pub(super) fn borrow_bytes<'a>(reader: &mut Reader<'a>) -> DecodeResult<&'a [u8]> {
     require_field(read_string(reader))
+}
+
+/// Decodes a part that [`write_sized`] has written. The part may read to the end of its bytes.
+pub(super) fn read_sized<T>(
+    reader: &mut Reader<'_>,
+    what: &'static str,
+    read: impl FnOnce(&mut Reader<'_>) -> Option<T>,
+) -> DecodeResult<T> {
+    let part = &mut Reader::new(borrow_bytes(reader)?);
+    read(part).filter(|_| part.is_empty()).ok_or(MessageError::Malformed(what))
 }
 
 pub(super) fn read_bytes(reader: &mut Reader<'_>) -> DecodeResult<Vec<u8>> {

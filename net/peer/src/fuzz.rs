@@ -2,16 +2,11 @@
 
 use coronet_ring::Topology;
 use coronet_ring::gossip::message::Message;
-use coronet_ring::rpc::CallKind;
-use coronet_ring::time::ClockMessage;
-use coronet_ring::upgrade::Announcement;
 use coronet_wire::ParseOutcome;
 use coronet_wire::fuzz::Entry;
 
 use crate::record::{Answer, Record};
-use crate::{
-    Batch, Credit, Frame, FrameKind, PeerHandshake, PeerMessage, SettingsDigest, identify_reply,
-};
+use crate::{Batch, Credit, Frame, FrameKind, PeerHandshake, PeerMessage, SettingsDigest};
 
 /// All targets by name; the name is also the corpus directory.
 pub const ENTRIES: &[(&str, Entry)] = &[
@@ -55,32 +50,15 @@ pub fn check_peer_message(bytes: &[u8]) {
     }
 }
 
-/// A response is decoded for each kind that can change its
-/// meaning.
+/// A message, also as the fast path reads it.
 fn check_peer_call(bytes: &[u8]) {
-    use CallKind::*;
-    let _ = (Record::parse(bytes), Answer::parse(bytes));
-    let Ok(PeerMessage::Response { rpc_id, response }) = PeerMessage::decode(bytes) else { return };
-    let of_repair = [Residue, ReadLog, ListRegisters, ExchangeCollected, ListTotals];
-    for kind in [Read, Apply, Prepare, Forward, ListGarbagePlaces].into_iter().chain(of_repair) {
-        let reply = identify_reply(kind, response.clone());
-        let mut bytes = Vec::new();
-        PeerMessage::Response { rpc_id, response: reply.clone() }.write(&mut bytes);
-        let Ok(PeerMessage::Response { response, .. }) = PeerMessage::decode(&bytes) else {
-            panic!("{reply:?}")
-        };
-        assert_eq!(identify_reply(kind, response), reply);
-    }
+    let _ = Record::parse(bytes).map(|record| record.action.to_call());
+    let _ = Answer::parse(bytes).and_then(|(_, answer)| answer).map(Answer::to_reply);
+    check_peer_message(bytes);
 }
 
-/// What travels as gossip or to the topology log, and the entries of that log.
+/// What travels to the topology log, and the entries of that log.
 fn check_peer_notice(bytes: &[u8]) {
-    if let Some(message) = ClockMessage::decode(bytes) {
-        assert_eq!(ClockMessage::decode(&message.encode()), Some(message));
-    }
-    if let Some(message) = Announcement::decode(bytes) {
-        assert_eq!(Announcement::decode(&message.encode()), Some(message));
-    }
     coronet_ring::topology::log::check_message(bytes);
     let _ = (SettingsDigest::decode(bytes), Topology::decode(bytes));
 }

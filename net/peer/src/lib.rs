@@ -22,7 +22,6 @@
 //! other frames have the newest version that both nodes speak.
 
 mod call;
-mod disguise;
 pub mod feed;
 mod fields;
 pub mod frame;
@@ -30,17 +29,15 @@ pub mod fuzz;
 pub mod handshake;
 mod kinds;
 pub mod message;
-mod numbered;
-mod preface;
 pub mod record;
 mod refusal;
 mod reply;
 mod settings_digest;
 #[cfg(test)]
 mod tests;
+mod write;
 
 use coronet_ring::topology::ClusterVersion;
-pub use disguise::identify_reply;
 pub use frame::{
     Batch, Credit, FRAME_HEADER_BYTES, Frame, FrameKind, PeerFrameError, begin_batch, begin_frame,
     finish_frame,

@@ -2,25 +2,20 @@
 //!
 //! Format: kind u8, then the fields in declaration order, little endian. Byte strings follow a u32
 //! length, options a byte 0 or 1. Each message ends with a number u8 of
-//! [extensions](coronet_ring::extensions):
+//! [extensions](coronet_ring::extensions), by which a later release adds a field. Today only a
+//! [`Record`](super::record::Record) has any.
 //!
-//! | type | message | content |
-//! |---|---|---|
-//! | 1 | apply request | the client's first attempt, microseconds since the Unix epoch u64 |
-//! | 2 | apply request | none: even an incomplete replica applies the write |
-//! | 3 | merge or read request | hash of a head u64, see [`Record`](super::record::Record) |
-//! | 128 | apply request | expiry of the value, milliseconds since the Unix epoch u64 |
-//! | 129 | apply request | none: refuse the write if the context does not cover all earlier ones |
-//! | 130 | apply request | u8, 1 for a retry: the value is a mutation |
-//! | 140 | apply request | none: the value is an object from a backup |
+//! A call of an unknown kind is refused, and an unknown reply counts as a failure of its replica.
 
 use coronet_ring::bytes::Reader;
-use coronet_ring::causality::update::WriteKind;
 use coronet_ring::collection::cycles::Progress;
-use coronet_ring::extensions::{self, ExtensionError, ExtensionWriter};
+use coronet_ring::extensions::{self, ExtensionError};
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::region::message::RelayReport;
 use coronet_ring::rpc::{Call, Reply};
-use coronet_ring::{Cycle, Expiry, PartitionId};
+use coronet_ring::time::ClockMessage;
+use coronet_ring::upgrade::Announcement;
+use coronet_ring::{Cycle, PartitionId};
 use thiserror::Error;
 
 use super::call::{read_call, write_call};
@@ -49,7 +44,10 @@ pub enum PeerMessage {
         request: Call,
     },
     /// A replica's response. A client write may get two: `Applied`, then `Stored` once durable.
-    Response { rpc_id: u64, response: Reply },
+    Response {
+        rpc_id: u64,
+        response: Reply,
+    },
     /// An encoded [`gossip`](coronet_ring::gossip) message.
     Gossip(Vec<u8>),
     /// An encoded message for the receiver's [`topology log`](coronet_ring::topology::log).
@@ -58,6 +56,10 @@ pub enum PeerMessage {
     Progress(Progress),
     /// What the relay of this [region](coronet_ring::region) has reported to the sender.
     RelayReport(RelayReport),
+    /// The sender's release, and its part in an [upgrade](coronet_ring::upgrade).
+    Announcement(Announcement),
+    Clock(ClockMessage),
+    MaskSecret(MaskSecret),
 }
 
 /// Why a message could not be decoded.
@@ -67,19 +69,14 @@ pub enum MessageError {
     Truncated,
     #[error("peer message has {0} trailing bytes: run the same release on both nodes")]
     Trailing(usize),
+    #[error("peer message has a malformed {0}: run the same release on both nodes")]
+    Malformed(&'static str),
     /// A field has a value that this version does not know.
     #[error("peer message has unknown {what} {value}: upgrade the older node")]
     Unknown { what: &'static str, value: u8 },
     #[error("peer message: {0}")]
     Extension(#[from] ExtensionError),
 }
-
-const EXTENSION_FIRST_ATTEMPT: u8 = 1;
-const EXTENSION_LAST_RESORT: u8 = 2;
-const EXTENSION_EXPIRY: u8 = 128;
-const EXTENSION_IF_UNCHANGED: u8 = 129;
-const EXTENSION_MUTATION: u8 = 130;
-const EXTENSION_RESTORE: u8 = 140;
 
 /// Offset of `timeout_us` in an encoded request: after kind, `rpc_id` and `topology`.
 const TIMEOUT_OFFSET: usize = 1 + 8 + 8;
@@ -115,49 +112,35 @@ impl PeerMessage {
                 into[kind_at] = write_reply(response, into);
             }
             PeerMessage::Gossip(gossip) => {
-                into.push(kinds::KIND_GOSSIP);
+                into.push(kinds::NOTICE_GOSSIP);
                 write_bytes(gossip, into);
             }
             PeerMessage::Progress(progress) => {
-                into.push(kinds::KIND_PROGRESS);
+                into.push(kinds::NOTICE_PROGRESS);
                 progress.write(into);
             }
             PeerMessage::RelayReport(report) => {
-                into.push(kinds::KIND_RELAY_REPORT);
+                into.push(kinds::NOTICE_RELAY_REPORT);
                 report.write(into);
             }
             PeerMessage::TopologyLog(message) => {
-                into.push(kinds::KIND_TOPOLOGY_LOG);
+                into.push(kinds::NOTICE_TOPOLOGY_LOG);
                 write_bytes(message, into);
             }
-        }
-        let count_at = into.len();
-        into.push(0);
-        if let PeerMessage::Request { request: Call::Apply { write, .. }, .. } = self {
-            let mut extensions = ExtensionWriter::new(into, count_at);
-            if let Some(time) = write.first_attempt {
-                extensions.push(EXTENSION_FIRST_ATTEMPT, |into| {
-                    into.extend_from_slice(&time.to_le_bytes())
-                });
+            PeerMessage::Announcement(announcement) => {
+                into.push(kinds::NOTICE_ANNOUNCEMENT);
+                announcement.write(into);
             }
-            if write.is_last_resort {
-                extensions.push(EXTENSION_LAST_RESORT, |_| {});
+            PeerMessage::Clock(message) => {
+                into.push(kinds::NOTICE_CLOCK);
+                message.write(into);
             }
-            if let Some(Expiry(time)) = write.expiry {
-                extensions
-                    .push(EXTENSION_EXPIRY, |into| into.extend_from_slice(&time.to_le_bytes()));
-            }
-            if write.if_unchanged {
-                extensions.push(EXTENSION_IF_UNCHANGED, |_| {});
-            }
-            if write.kind == WriteKind::Restore {
-                extensions.push(EXTENSION_RESTORE, |_| {});
-            }
-            if write.kind.is_mutation() {
-                let is_retry = write.kind == WriteKind::RetriedMutation;
-                extensions.push(EXTENSION_MUTATION, |into| into.push(u8::from(is_retry)));
+            PeerMessage::MaskSecret(secret) => {
+                into.push(kinds::NOTICE_MASK_SECRET);
+                secret.write(into);
             }
         }
+        into.push(0); // no extensions
     }
 
     /// Replaces `timeout_us` of an encoded request.
@@ -168,78 +151,60 @@ impl PeerMessage {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
-        let mut reader = Reader::new(bytes);
-        let mut message = read_message(&mut reader)?;
-        let count = require_field(reader.u8())?;
-        extensions::read(&mut reader, count, |kind, body| {
-            let PeerMessage::Request { request: Call::Apply { write, .. }, .. } = &mut message
-            else {
-                return Ok(false);
-            };
-            let number = || {
-                let bytes = <[u8; 8]>::try_from(body);
-                bytes.map(u64::from_le_bytes).map_err(|_| ExtensionError::Malformed(kind))
-            };
-            match kind {
-                EXTENSION_FIRST_ATTEMPT => write.first_attempt = Some(number()?),
-                EXTENSION_EXPIRY => write.expiry = Some(Expiry(number()?)),
-                EXTENSION_IF_UNCHANGED if body.is_empty() => write.if_unchanged = true,
-                EXTENSION_LAST_RESORT if body.is_empty() => write.is_last_resort = true,
-                EXTENSION_RESTORE if body.is_empty() => write.kind = WriteKind::Restore,
-                EXTENSION_MUTATION if body == [0] => write.kind = WriteKind::Mutation,
-                EXTENSION_MUTATION if body == [1] => write.kind = WriteKind::RetriedMutation,
-                EXTENSION_IF_UNCHANGED
-                | EXTENSION_LAST_RESORT
-                | EXTENSION_MUTATION
-                | EXTENSION_RESTORE => {
-                    return Err(ExtensionError::Malformed(kind));
-                }
-                _ => return Ok(false),
-            }
-            Ok(true)
-        })?;
-        match reader.len() {
-            0 => Ok(message),
-            trailing => Err(MessageError::Trailing(trailing)),
+        let reader = &mut Reader::new(bytes);
+        let kind = require_field(reader.u8())?;
+        if kinds::is_call(kind) {
+            read_request(kind, reader)
+        } else if kinds::is_reply(kind) {
+            let rpc_id = require_field(reader.u64())?;
+            let response = finish_message(read_reply(kind, reader)?, reader)?;
+            Ok(PeerMessage::Response { rpc_id, response: response.unwrap_or(Reply::Unknown) })
+        } else {
+            let notice = finish_message(read_notice(kind, reader)?, reader)?;
+            notice.ok_or(MessageError::Unknown { what: "kind", value: kind })
         }
     }
 }
 
-fn read_message(reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
-    let kind = require_field(reader.u8())?;
-    match kind {
-        kinds::REQUEST_APPLY..=kinds::REQUEST_MERGE_DELTA | kinds::REQUEST_RELAY => {
-            let rpc_id = require_field(reader.u64())?;
-            let topology = require_field(reader.u64())?;
-            let timeout_us = require_field(reader.u32())?;
-            let cycle = Cycle(require_field(reader.u64())?);
-            let keyspace = require_field(reader.u32())?;
-            let partition = PartitionId(require_field(reader.u16())?);
-            let key = read_bytes(reader)?;
-            let request = read_call(kind, reader)?;
-            Ok(PeerMessage::Request {
-                rpc_id,
-                topology,
-                timeout_us,
-                cycle,
-                keyspace,
-                partition,
-                key,
-                request,
-            })
-        }
-        kinds::RESPONSE_APPLIED..=kinds::RESPONSE_NUMBERED | kinds::RESPONSE_KEY_PAGE => {
-            let rpc_id = require_field(reader.u64())?;
-            Ok(PeerMessage::Response { rpc_id, response: read_reply(kind, reader)? })
-        }
-        kinds::KIND_PROGRESS => Ok(PeerMessage::Progress(require_field(Progress::read(reader))?)),
-        kinds::KIND_RELAY_REPORT => {
-            Ok(PeerMessage::RelayReport(require_field(RelayReport::read(reader))?))
-        }
-        kinds::KIND_GOSSIP => Ok(PeerMessage::Gossip(read_bytes(reader)?)),
-        kinds::KIND_TOPOLOGY_LOG => Ok(PeerMessage::TopologyLog(read_bytes(reader)?)),
-        value => Err(MessageError::Unknown { what: "kind", value }),
+/// Checks what follows the fields, unless the kind is unknown: then their end is unknown, too.
+fn finish_message<T>(known: Option<T>, reader: &mut Reader<'_>) -> DecodeResult<Option<T>> {
+    if known.is_none() {
+        return Ok(None);
     }
+    let count = require_field(reader.u8())?;
+    extensions::read(reader, count, |_, _| Ok(false))?;
+    match reader.len() {
+        0 => Ok(known),
+        trailing => Err(MessageError::Trailing(trailing)),
+    }
+}
+
+fn read_request(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
+    Ok(PeerMessage::Request {
+        rpc_id: require_field(reader.u64())?,
+        topology: require_field(reader.u64())?,
+        timeout_us: require_field(reader.u32())?,
+        cycle: Cycle(require_field(reader.u64())?),
+        keyspace: require_field(reader.u32())?,
+        partition: PartitionId(require_field(reader.u16())?),
+        key: read_bytes(reader)?,
+        request: finish_message(read_call(kind, reader)?, reader)?.unwrap_or(Call::Unknown),
+    })
+}
+
+/// `None` for a kind that this release does not know.
+fn read_notice(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Option<PeerMessage>> {
+    let notice = match kind {
+        kinds::NOTICE_GOSSIP => Some(PeerMessage::Gossip(read_bytes(reader)?)),
+        kinds::NOTICE_TOPOLOGY_LOG => Some(PeerMessage::TopologyLog(read_bytes(reader)?)),
+        kinds::NOTICE_PROGRESS => Progress::read(reader).map(PeerMessage::Progress),
+        kinds::NOTICE_RELAY_REPORT => RelayReport::read(reader).map(PeerMessage::RelayReport),
+        kinds::NOTICE_ANNOUNCEMENT => Announcement::read(reader).map(PeerMessage::Announcement),
+        kinds::NOTICE_CLOCK => ClockMessage::read(reader).map(PeerMessage::Clock),
+        kinds::NOTICE_MASK_SECRET => MaskSecret::read(reader).map(PeerMessage::MaskSecret),
+        _ => return Ok(None),
+    };
+    require_field(notice).map(Some)
 }
 
 #[cfg(test)]

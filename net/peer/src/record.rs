@@ -3,13 +3,14 @@
 //! A [`Record`] is an encoded merge, read or step of [`PeerMessage`](super::PeerMessage), and an
 //! [`Answer`] an encoded response. So either node can treat them like any other message.
 
-use super::disguise::{find_step, identify_read, identify_step, write_step};
 use coronet_ring::bytes::Reader;
-use coronet_ring::rpc::step::Promise;
 use coronet_ring::rpc::{Call, Durability, Reply};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId};
 
+use super::call::decode_step;
+use super::fields::write_bytes;
 use super::kinds;
+use super::reply::decode_promise;
 
 /// Kind, RPC id, topology, timeout, cycle, keyspace, partition and the length of the key.
 const HEADER_BYTES: usize = 39;
@@ -47,6 +48,9 @@ pub enum RecordAction<'a> {
     Read {
         max_inline_bytes: u32,
     },
+    MonotonicRead {
+        is_whole: bool,
+    },
     /// The bytes of a [`Step`](coronet_ring::rpc::step::Step), which may not decode.
     Step(&'a [u8]),
 }
@@ -56,6 +60,8 @@ pub enum Answer<'a> {
     Stored,
     Digest(u64),
     Copy(Option<&'a [u8]>),
+    /// The bytes of a [`Promise`](coronet_ring::rpc::step::Promise), which may not decode.
+    Promise(&'a [u8]),
 }
 
 impl<'a> Record<'a> {
@@ -63,9 +69,10 @@ impl<'a> Record<'a> {
     pub fn write(&self, into: &mut Vec<u8>) {
         let mut header = [0; HEADER_BYTES];
         header[0] = match self.action {
-            RecordAction::Merge { .. } => kinds::REQUEST_MERGE,
-            RecordAction::Read { .. } => kinds::REQUEST_READ,
-            RecordAction::Step(_) => kinds::REQUEST_MERGE_DELTA,
+            RecordAction::Merge { .. } => kinds::CALL_MERGE,
+            RecordAction::Read { .. } => kinds::CALL_READ,
+            RecordAction::MonotonicRead { .. } => kinds::CALL_MONOTONIC_READ,
+            RecordAction::Step(_) => kinds::CALL_STEP,
         };
         header[1..9].copy_from_slice(&self.rpc_id.to_le_bytes());
         header[9..17].copy_from_slice(&self.topology.to_le_bytes());
@@ -85,9 +92,8 @@ impl<'a> Record<'a> {
             RecordAction::Read { max_inline_bytes } => {
                 into.extend_from_slice(&max_inline_bytes.to_le_bytes());
             }
-            RecordAction::Step(step) => {
-                write_step(step, into);
-            }
+            RecordAction::MonotonicRead { is_whole } => into.push(is_whole.into()),
+            RecordAction::Step(step) => write_bytes(step, into),
         }
         let Some(head) = self.head else { return into.push(0) };
         let mut end = [0; 27];
@@ -110,10 +116,9 @@ impl<'a> Record<'a> {
         Some((KeyspaceId(reader.u32()?), PartitionId(reader.u16()?), read_slice(&mut reader)?))
     }
 
-    /// Exact for a message that is a record. Of the others, also true for a delta.
     #[inline]
     pub fn is_step(message: &[u8]) -> bool {
-        message.first() == Some(&kinds::REQUEST_MERGE_DELTA)
+        message.first() == Some(&kinds::CALL_STEP)
     }
 
     /// `None` for any other message, also for a merge with a hint or with further extensions.
@@ -152,8 +157,8 @@ impl<'a> RecordAction<'a> {
     #[inline(always)]
     fn read(kind: u8, reader: &mut Reader<'a>) -> Option<Self> {
         match kind {
-            kinds::REQUEST_READ => Some(RecordAction::Read { max_inline_bytes: reader.u32()? }),
-            kinds::REQUEST_MERGE => Some(RecordAction::Merge {
+            kinds::CALL_READ => Some(RecordAction::Read { max_inline_bytes: reader.u32()? }),
+            kinds::CALL_MERGE => Some(RecordAction::Merge {
                 object: read_slice(reader)?,
                 durability: match reader.array()? {
                     [0, 0] => Durability::Durable,
@@ -161,9 +166,10 @@ impl<'a> RecordAction<'a> {
                     _ => return None,
                 },
             }),
-            kinds::REQUEST_MERGE_DELTA => {
-                let step = find_step(read_slice(reader)?)?;
-                (reader.array()? == [0, 0]).then_some(RecordAction::Step(step))
+            kinds::CALL_STEP => read_slice(reader).map(RecordAction::Step),
+            kinds::CALL_MONOTONIC_READ => {
+                let is_whole = reader.u8().filter(|flag| *flag <= 1)? == 1;
+                Some(RecordAction::MonotonicRead { is_whole })
             }
             _ => None,
         }
@@ -174,8 +180,9 @@ impl<'a> RecordAction<'a> {
             RecordAction::Merge { object, durability } => {
                 Call::Merge { object: object.to_vec(), durability, hint_for: None }
             }
-            RecordAction::Read { max_inline_bytes } => identify_read(max_inline_bytes),
-            RecordAction::Step(step) => identify_step(step),
+            RecordAction::Read { max_inline_bytes } => Call::Read { max_inline_bytes },
+            RecordAction::MonotonicRead { is_whole } => Call::MonotonicRead { is_whole },
+            RecordAction::Step(step) => decode_step(step),
         }
     }
 }
@@ -185,9 +192,10 @@ impl<'a> Answer<'a> {
     pub fn write(self, rpc_id: u64, into: &mut Vec<u8>) {
         let mut header = [0; 9];
         header[0] = match self {
-            Answer::Stored => kinds::RESPONSE_STORED,
-            Answer::Digest(_) => kinds::RESPONSE_DIGEST,
-            Answer::Copy(_) => kinds::RESPONSE_COPY,
+            Answer::Stored => kinds::REPLY_STORED,
+            Answer::Digest(_) => kinds::REPLY_DIGEST,
+            Answer::Copy(_) => kinds::REPLY_COPY,
+            Answer::Promise(_) => kinds::REPLY_PROMISE,
         };
         header[1..].copy_from_slice(&rpc_id.to_le_bytes());
         into.extend_from_slice(&header);
@@ -200,26 +208,26 @@ impl<'a> Answer<'a> {
                 into.extend_from_slice(&encode_len(copy));
                 into.extend_from_slice(copy);
             }
+            Answer::Promise(promise) => write_bytes(promise, into),
         }
         into.push(0);
     }
 
-    /// The RPC id of any response that a record can get, and its content if that is an answer.
+    /// The RPC id of any response, and its content if that is an answer.
     #[inline]
     pub fn parse(message: &'a [u8]) -> Option<(u64, Option<Self>)> {
         let mut reader = Reader::new(message);
-        let kind @ kinds::RESPONSE_APPLIED..=kinds::RESPONSE_REFUSED = reader.u8()? else {
-            return None;
-        };
+        let kind = reader.u8().filter(|kind| kinds::is_reply(*kind))?;
         Some((reader.u64()?, Self::read(kind, &mut reader).filter(|_| reader.rest() == [0])))
     }
 
     #[inline]
     fn read(kind: u8, reader: &mut Reader<'a>) -> Option<Self> {
         match kind {
-            kinds::RESPONSE_STORED => Some(Answer::Stored),
-            kinds::RESPONSE_DIGEST => reader.u64().map(Answer::Digest),
-            kinds::RESPONSE_COPY => match reader.u8()? {
+            kinds::REPLY_STORED => Some(Answer::Stored),
+            kinds::REPLY_DIGEST => reader.u64().map(Answer::Digest),
+            kinds::REPLY_PROMISE => read_slice(reader).map(Answer::Promise),
+            kinds::REPLY_COPY => match reader.u8()? {
                 0 => Some(Answer::Copy(None)),
                 1 => Some(Answer::Copy(Some(read_slice(reader)?))),
                 _ => None,
@@ -233,23 +241,16 @@ impl<'a> Answer<'a> {
             Answer::Stored => Reply::Stored,
             Answer::Digest(digest) => Reply::Digest(digest),
             Answer::Copy(copy) => Reply::Copy(copy.map(<[u8]>::to_vec)),
-        }
-    }
-
-    /// What the answer means as the response to a step: see [`identify_reply`](super::identify_reply).
-    pub fn to_step_reply(self) -> Reply {
-        match self {
-            Answer::Stored => Reply::Stored,
-            Answer::Digest(highest) => Reply::Outbid(highest),
-            Answer::Copy(bytes) => {
-                bytes.and_then(Promise::decode).map_or(Reply::Unknown, Reply::Promise)
-            }
+            Answer::Promise(promise) => decode_promise(promise),
         }
     }
 
     #[inline]
     pub fn count_copy_bytes(self) -> usize {
-        if let Answer::Copy(Some(copy)) = self { copy.len() } else { 0 }
+        match self {
+            Answer::Copy(Some(bytes)) | Answer::Promise(bytes) => bytes.len(),
+            Answer::Stored | Answer::Digest(_) | Answer::Copy(None) => 0,
+        }
     }
 }
 
@@ -266,7 +267,7 @@ fn read_slice<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
 
 #[cfg(test)]
 mod tests {
-    use coronet_ring::rpc::step::{EncodedStep, Wish};
+    use coronet_ring::rpc::step::{EncodedStep, Promise, Wish};
 
     use super::*;
     use crate::PeerMessage;
@@ -305,8 +306,11 @@ mod tests {
     fn records_are_ordinary_requests() {
         let merge = RecordAction::Merge { object: b"object", durability: Durability::Buffered };
         let step = EncodedStep::prepare(7, b"key", Wish::default());
-        let others =
-            [RecordAction::Read { max_inline_bytes: 7 }, RecordAction::Step(step.as_bytes())];
+        let others = [
+            RecordAction::Read { max_inline_bytes: 7 },
+            RecordAction::MonotonicRead { is_whole: true },
+            RecordAction::Step(step.as_bytes()),
+        ];
         for action in [merge].into_iter().chain(others) {
             for head in [None, Some(8)] {
                 let record = Record {
@@ -344,7 +348,10 @@ mod tests {
     #[test]
     fn answers_are_ordinary_responses() {
         let copy = Answer::Copy(Some(b"copy"));
-        for answer in [Answer::Stored, Answer::Digest(2), Answer::Copy(None), copy] {
+        let mut promise = Vec::new();
+        Promise::default().write(&mut promise);
+        let promise = Answer::Promise(&promise);
+        for answer in [Answer::Stored, Answer::Digest(2), Answer::Copy(None), copy, promise] {
             let mut bytes = Vec::new();
             answer.write(1, &mut bytes);
             assert_eq!(Answer::parse(&bytes), Some((1, Some(answer))));

@@ -45,7 +45,7 @@ pub(super) fn write_refusal(error: ReplicaError, into: &mut Vec<u8>) -> u8 {
     } else {
         into.push(REPLICA_ERRORS.iter().position(|known| *known == error).unwrap_or_default() as u8);
     }
-    super::kinds::RESPONSE_REFUSED
+    super::kinds::REPLY_REFUSED
 }
 
 pub(super) fn read_refusal(reader: &mut Reader<'_>) -> DecodeResult<ReplicaError> {

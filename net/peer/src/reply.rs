@@ -1,190 +1,224 @@
 //! Encodes the fields of a response that depend on its reply.
 
-use coronet_ring::Hlc;
-use coronet_ring::bytes::Reader;
+use coronet_ring::bytes::{Reader, read_text, write_text};
+use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::leaves::LEAVES;
+use coronet_ring::quorum::AckSummary;
 use coronet_ring::region::message::KeyPage;
+use coronet_ring::rpc::Reply;
+use coronet_ring::rpc::inventory::{GarbagePlaces, Totals};
 use coronet_ring::rpc::listing::{
     Chunk, KeyDigest, KeyObject, KeySummary, LeafKeysPage, PartitionKeys, Section,
 };
-use coronet_ring::rpc::{AppliedWrite, ReplicaError, Reply};
+use coronet_ring::rpc::step::{Promise, RegisterPage};
+use coronet_ring::rpc::sums::{LogPage, SumsSnapshot};
 
-use super::disguise::{self, write_as_copy, write_as_page};
 use super::fields::{
-    DecodeResult, borrow_bytes, read_bool, read_bytes, read_option, require_field, write_bytes,
-    write_option, write_sized,
+    DecodeResult, borrow_bytes, read_bool, read_bytes, read_option, read_sized, require_field,
+    write_bytes, write_option, write_part, write_sized,
 };
 use super::message::MessageError;
 use super::refusal::{read_refusal, write_refusal};
-use super::{feed, kinds, numbered};
+use super::write::{read_applied, write_applied};
+use super::{feed, kinds};
 
-/// Bits of the flags byte of `Applied`. The delta, if any, follows that byte.
-const APPLIED_STORED: u8 = 1;
-const APPLIED_HAS_DELTA: u8 = 2;
+const MAX_COUNTER_NAME_BYTES: usize = 255;
 
 /// Returns the kind of the message.
 pub(super) fn write_reply(reply: &Reply, into: &mut Vec<u8>) -> u8 {
     match reply {
         Reply::Applied { write, is_stored } => {
-            write_bytes(&write.object, into);
-            write_sized(0, into, |into| write.write_noted_result(into));
-            into.extend_from_slice(&write.hlc.0.to_le_bytes());
-            into.extend_from_slice(&write.siblings.to_le_bytes());
-            let flags = if *is_stored { APPLIED_STORED } else { 0 };
-            into.push(flags | if write.delta.is_some() { APPLIED_HAS_DELTA } else { 0 });
-            write.delta.iter().for_each(|delta| write_bytes(delta, into));
-            kinds::RESPONSE_APPLIED
+            write_applied(write, into);
+            into.push(u8::from(*is_stored));
+            kinds::REPLY_APPLIED
         }
-        // Like an applied write without context, timestamp, siblings and flags.
+        Reply::NeedsCopies => kinds::REPLY_NEEDS_COPIES,
         Reply::Report(object) => {
             write_bytes(object, into);
-            into.extend_from_slice(&[0; 4 + 8 + 2 + 1]);
-            kinds::RESPONSE_APPLIED
+            kinds::REPLY_REPORT
         }
-        Reply::Stored => kinds::RESPONSE_STORED,
+        Reply::Stored => kinds::REPLY_STORED,
         Reply::Copy(copy) => {
             write_option(copy.as_deref(), into, write_bytes);
-            kinds::RESPONSE_COPY
+            kinds::REPLY_COPY
         }
-        Reply::Digest(number) | Reply::Outbid(number) => {
-            into.extend_from_slice(&number.to_le_bytes());
-            kinds::RESPONSE_DIGEST
+        Reply::Digest(digest) => {
+            into.extend_from_slice(&digest.to_le_bytes());
+            kinds::REPLY_DIGEST
         }
         Reply::Keys(chunk) => {
             write_chunk(chunk, into);
-            kinds::RESPONSE_KEYS
+            kinds::REPLY_KEYS
         }
         Reply::FeedChunk(chunk) => {
             feed::write_chunk(chunk, into);
-            kinds::RESPONSE_FEED_CHUNK
+            kinds::REPLY_FEED_CHUNK
         }
         Reply::LeafSums(sums) => {
             write_option(sums.as_deref(), into, |sums, into| {
                 sums.iter().for_each(|sum| into.extend_from_slice(&sum.to_le_bytes()));
             });
-            kinds::RESPONSE_LEAF_SUMS
+            kinds::REPLY_LEAF_SUMS
         }
         Reply::Page(page) => {
             write_leaf_keys(page, into);
-            kinds::RESPONSE_LEAF_KEYS
+            kinds::REPLY_PAGE
         }
         Reply::KeyPage(page) => {
             page.write(into);
-            kinds::RESPONSE_KEY_PAGE
+            kinds::REPLY_KEY_PAGE
         }
         Reply::Refused(error) => write_refusal(*error, into),
-        Reply::NeedsCopies => write_refusal(ReplicaError::MissingBase, into),
-        Reply::Snapshot(snapshot) => write_as_page(&[], 0, into, |into| snapshot.write(into)),
-        Reply::LogPage(page) => write_as_page(&[], page.read_bytes, into, |into| page.write(into)),
-        Reply::Registers(page) => write_as_page(&[], 0, into, |into| page.write(into)),
-        Reply::Collected(bound) => write_as_page(&[], 0, into, |into| bound.write(into)),
-        Reply::Totals(totals) => {
-            write_as_page(disguise::TOTALS, 0, into, |into| totals.write(into))
+        Reply::Snapshot(snapshot) => {
+            snapshot.write(into);
+            kinds::REPLY_SNAPSHOT
         }
+        Reply::LogPage(page) => {
+            page.write(into);
+            kinds::REPLY_LOG_PAGE
+        }
+        Reply::Registers(page) => write_part(kinds::REPLY_REGISTERS, into, |into| page.write(into)),
+        Reply::Collected(bound) => {
+            write_part(kinds::REPLY_COLLECTED, into, |into| bound.write(into))
+        }
+        Reply::Totals(totals) => write_part(kinds::REPLY_TOTALS, into, |into| totals.write(into)),
         Reply::GarbagePlaces(places) => {
-            write_as_page(disguise::GARBAGE, 0, into, |into| places.write(into))
+            write_part(kinds::REPLY_GARBAGE_PLACES, into, |into| places.write(into))
         }
         Reply::Promise(promise) => {
-            write_as_copy(promise.estimate_bytes(), into, |into| promise.write(into))
+            write_sized(promise.estimate_bytes(), into, |into| promise.write(into));
+            kinds::REPLY_PROMISE
         }
-        Reply::Verdict { verdict, acks } => write_as_copy(verdict.len(), into, |into| {
-            into.extend_from_slice(verdict);
+        Reply::Outbid(highest) => {
+            into.extend_from_slice(&highest.to_le_bytes());
+            kinds::REPLY_OUTBID
+        }
+        Reply::Verdict { verdict, acks } => {
+            write_bytes(verdict, into);
             into.extend([acks.acknowledgments, acks.racks]);
-        }),
-        Reply::InDoubt => write_reply(&Reply::Copy(None), into),
-        Reply::Waiting => numbered::write_reply(numbered::REPLY_WAITING, into, |_| {}),
+            kinds::REPLY_VERDICT
+        }
+        Reply::Waiting => kinds::REPLY_WAITING,
+        Reply::InDoubt => kinds::REPLY_IN_DOUBT,
         Reply::Counters(counters) => {
-            numbered::write_reply(numbered::REPLY_COUNTERS, into, |into| {
-                numbered::write_counters(counters, into)
-            })
+            write_part(kinds::REPLY_COUNTERS, into, |into| write_counters(counters, into))
         }
         // The first stays within a node.
-        Reply::Results { .. } | Reply::Unknown => {
-            numbered::write_reply(numbered::UNKNOWN, into, |_| {})
-        }
+        Reply::Results { .. } | Reply::Unknown => kinds::REPLY_UNKNOWN,
     }
 }
 
-/// A [disguised](super::identify_reply) reply decodes as its carrier.
-pub(super) fn read_reply(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Reply> {
-    Ok(match kind {
-        kinds::RESPONSE_APPLIED => read_applied(reader)?,
-        kinds::RESPONSE_STORED => Reply::Stored,
-        kinds::RESPONSE_COPY => Reply::Copy(read_option(reader, "copy", read_bytes)?),
-        kinds::RESPONSE_KEY_PAGE => Reply::KeyPage(Box::new(require_field(KeyPage::read(reader))?)),
-        kinds::RESPONSE_DIGEST => Reply::Digest(require_field(reader.u64())?),
-        kinds::RESPONSE_KEYS => read_chunk(reader)?.map_or(Reply::Unknown, Reply::Keys),
-        kinds::RESPONSE_LEAF_SUMS => Reply::LeafSums(read_option(reader, "sums", |reader| {
+/// `None` for a kind that this release does not know.
+pub(super) fn read_reply(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Option<Reply>> {
+    Ok(Some(match kind {
+        kinds::REPLY_APPLIED => {
+            Reply::Applied { write: read_applied(reader)?, is_stored: read_bool(reader, "stored")? }
+        }
+        kinds::REPLY_NEEDS_COPIES => Reply::NeedsCopies,
+        kinds::REPLY_REPORT => Reply::Report(read_bytes(reader)?),
+        kinds::REPLY_STORED => Reply::Stored,
+        kinds::REPLY_COPY => Reply::Copy(read_option(reader, "copy", read_bytes)?),
+        kinds::REPLY_DIGEST => Reply::Digest(require_field(reader.u64())?),
+        kinds::REPLY_KEYS => Reply::Keys(read_chunk(reader)?),
+        kinds::REPLY_FEED_CHUNK => Reply::FeedChunk(Box::new(feed::read_chunk(reader)?)),
+        kinds::REPLY_LEAF_SUMS => Reply::LeafSums(read_option(reader, "sums", |reader| {
             let mut sums = Box::new([0; LEAVES]);
             for sum in sums.iter_mut() {
                 *sum = require_field(reader.u64())?;
             }
             Ok(sums)
         })?),
-        kinds::RESPONSE_NUMBERED => {
-            let number = require_field(reader.u16())?;
-            numbered::read_reply(number, &mut Reader::new(borrow_bytes(reader)?))
-                .unwrap_or(Reply::Unknown)
+        kinds::REPLY_PAGE => Reply::Page(read_leaf_keys(reader)?),
+        kinds::REPLY_KEY_PAGE => Reply::KeyPage(Box::new(require_field(KeyPage::read(reader))?)),
+        kinds::REPLY_REFUSED => Reply::Refused(read_refusal(reader)?),
+        kinds::REPLY_SNAPSHOT => Reply::Snapshot(require_field(SumsSnapshot::read(reader))?),
+        kinds::REPLY_LOG_PAGE => Reply::LogPage(require_field(LogPage::read(reader))?),
+        kinds::REPLY_REGISTERS => {
+            Reply::Registers(read_sized(reader, "page of registers", RegisterPage::read)?)
         }
-        kinds::RESPONSE_LEAF_KEYS => Reply::Page(read_leaf_keys(reader)?),
-        kinds::RESPONSE_FEED_CHUNK => Reply::FeedChunk(Box::new(feed::read_chunk(reader)?)),
-        _ => Reply::Refused(read_refusal(reader)?),
-    })
+        kinds::REPLY_COLLECTED => {
+            Reply::Collected(read_sized(reader, "bound", CollectedDots::read)?)
+        }
+        kinds::REPLY_TOTALS => Reply::Totals(read_sized(reader, "list of totals", Totals::read)?),
+        kinds::REPLY_GARBAGE_PLACES => {
+            Reply::GarbagePlaces(read_sized(reader, "list of places", GarbagePlaces::read)?)
+        }
+        kinds::REPLY_PROMISE => decode_promise(borrow_bytes(reader)?),
+        kinds::REPLY_OUTBID => Reply::Outbid(require_field(reader.u64())?),
+        kinds::REPLY_VERDICT => {
+            let verdict = read_bytes(reader)?;
+            let [acknowledgments, racks] = require_field(reader.array())?;
+            let acks = AckSummary { acknowledgments, racks, ..AckSummary::default() };
+            Reply::Verdict { verdict, acks }
+        }
+        kinds::REPLY_WAITING => Reply::Waiting,
+        kinds::REPLY_IN_DOUBT => Reply::InDoubt,
+        kinds::REPLY_COUNTERS => {
+            Reply::Counters(read_sized(reader, "list of counters", read_counters)?)
+        }
+        _ => return Ok(None),
+    }))
 }
 
-fn read_applied(reader: &mut Reader<'_>) -> DecodeResult<Reply> {
-    let object = read_bytes(reader)?;
-    let noted_result = borrow_bytes(reader)?;
-    let hlc = Hlc(require_field(reader.u64())?);
-    let siblings = require_field(reader.u16())?;
-    let flags = require_field(reader.u8())?;
-    if flags & !(APPLIED_STORED | APPLIED_HAS_DELTA) != 0 {
-        return Err(MessageError::Unknown { what: "flags", value: flags });
-    }
-    let delta = (flags & APPLIED_HAS_DELTA != 0).then(|| read_bytes(reader)).transpose()?;
-    if siblings == 0 && noted_result.is_empty() {
-        return Ok(Reply::Report(object));
-    }
-    let write = AppliedWrite::new(object, delta, noted_result, hlc, siblings);
-    Ok(Reply::Applied { write, is_stored: flags & APPLIED_STORED != 0 })
+/// An answer passes a promise on unread, so the proposer rejects a malformed one, and the link stays.
+pub(super) fn decode_promise(bytes: &[u8]) -> Reply {
+    Promise::decode(bytes).map_or(Reply::Unknown, Reply::Promise)
 }
 
-/// An entry with an empty key begins a section, and has its first and last partition.
+fn write_counters(counters: &[(String, u64)], into: &mut Vec<u8>) {
+    for (name, value) in counters {
+        write_text(name, into);
+        into.extend_from_slice(&value.to_le_bytes());
+    }
+}
+
+fn read_counters(reader: &mut Reader<'_>) -> Option<Vec<(String, u64)>> {
+    let mut counters = Vec::new();
+    while !reader.is_empty() {
+        counters.push((read_text(reader, MAX_COUNTER_NAME_BYTES)?, reader.u64()?));
+    }
+    Some(counters)
+}
+
 fn write_chunk(chunk: &Chunk, into: &mut Vec<u8>) {
-    let write_entries = |keys: &PartitionKeys, into: &mut Vec<u8>| {
-        for entry in &keys.entries {
-            write_bytes(&entry.key, into);
-            write_bytes(&entry.object, into);
-        }
-    };
-    into.extend_from_slice(&((chunk.count_keys() + chunk.ahead.len()) as u32).to_le_bytes());
-    write_entries(&chunk.requested, into);
+    write_partition_keys(&chunk.requested, into);
+    into.extend_from_slice(&(chunk.ahead.len() as u16).to_le_bytes()); // at most one per partition
     for Section { partitions, keys } in &chunk.ahead {
-        write_bytes(&[], into);
-        let bounds = [partitions.start(), partitions.end()].map(|it| it.to_le_bytes());
-        write_bytes(bounds.as_flattened(), into);
-        write_entries(keys, into);
+        into.extend_from_slice(&partitions.start().to_le_bytes());
+        into.extend_from_slice(&partitions.end().to_le_bytes());
+        write_partition_keys(keys, into);
     }
-    into.push(chunk.ahead.last().map_or(&chunk.requested, |last| &last.keys).is_complete.into());
 }
 
-/// `None` for an incomplete chunk without a key to continue from: its coordinator would repeat the
-/// request forever.
-fn read_chunk(reader: &mut Reader<'_>) -> DecodeResult<Option<Chunk>> {
-    let mut chunk = Chunk { requested: PartitionKeys::EMPTY, ahead: Vec::new() };
-    for _ in 0..require_field(reader.u32())? {
-        let key = read_bytes(reader)?;
-        if key.is_empty() {
-            let mut bounds = Reader::new(borrow_bytes(reader)?);
-            let partitions = require_field(bounds.u16())?..=require_field(bounds.u16())?;
-            chunk.ahead.push(Section { partitions, keys: PartitionKeys::EMPTY });
-        } else {
-            chunk.last_keys().entries.push(KeySummary { key, object: read_bytes(reader)? });
-        }
+fn read_chunk(reader: &mut Reader<'_>) -> DecodeResult<Chunk> {
+    let mut chunk = Chunk { requested: read_partition_keys(reader)?, ahead: Vec::new() };
+    for _ in 0..require_field(reader.u16())? {
+        let partitions = require_field(reader.u16())?..=require_field(reader.u16())?;
+        chunk.ahead.push(Section { partitions, keys: read_partition_keys(reader)? });
     }
-    let last = chunk.last_keys();
-    last.is_complete = read_bool(reader, "complete")?;
-    Ok((last.is_complete || !last.entries.is_empty()).then_some(chunk))
+    Ok(chunk)
+}
+
+fn write_partition_keys(keys: &PartitionKeys, into: &mut Vec<u8>) {
+    into.extend_from_slice(&(keys.entries.len() as u32).to_le_bytes());
+    for entry in &keys.entries {
+        write_bytes(&entry.key, into);
+        write_bytes(&entry.object, into);
+    }
+    into.push(keys.is_complete.into());
+}
+
+fn read_partition_keys(reader: &mut Reader<'_>) -> DecodeResult<PartitionKeys> {
+    let mut entries = Vec::new();
+    for _ in 0..require_field(reader.u32())? {
+        entries.push(KeySummary { key: read_bytes(reader)?, object: read_bytes(reader)? });
+    }
+    let is_complete = read_bool(reader, "complete")?;
+    // Without a key to continue from, the coordinator would repeat the request forever.
+    if !is_complete && entries.is_empty() {
+        return Err(MessageError::Malformed("listing"));
+    }
+    Ok(PartitionKeys { entries, is_complete })
 }
 
 fn write_leaf_keys(page: &LeafKeysPage, into: &mut Vec<u8>) {

@@ -21,8 +21,6 @@
 //! * Keyspace: name, version 8, author 16, dropped 1, N 1, R 1, W 1, conflicts 1 (0 siblings, 1
 //!   last write wins), options (name, value).
 //!
-//! Kind 6 is an [`Announcement`](crate::upgrade::Announcement), with a layout of its own.
-//!
 //! There is no checksum: the enclosing frame has one.
 
 use super::member::{MAX_ADDRESS_BYTES, Member, MemberStatus, MemberVersion};

@@ -2,11 +2,7 @@
 
 use std::fmt;
 
-use super::codec;
 use crate::bytes::Reader;
-
-/// It travels as gossip of kind 9.
-const GOSSIP_HEADER: [u8; 2] = [codec::VERSION, 9];
 
 /// Each node draws one at its first start. The oldest, which is the smallest, replaces the others.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,17 +21,6 @@ impl MaskSecret {
 
     pub fn read(reader: &mut Reader<'_>) -> Option<MaskSecret> {
         Some(MaskSecret { drawn_at: reader.u64()?, bytes: reader.array()? })
-    }
-
-    pub fn to_gossip(&self) -> Vec<u8> {
-        let mut gossip = GOSSIP_HEADER.to_vec();
-        self.write(&mut gossip);
-        gossip
-    }
-
-    /// `None` for other gossip and for malformed bytes.
-    pub fn from_gossip(gossip: &[u8]) -> Option<MaskSecret> {
-        MaskSecret::read(&mut Reader::new(gossip.strip_prefix(&GOSSIP_HEADER)?))
     }
 }
 

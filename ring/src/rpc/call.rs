@@ -10,7 +10,7 @@ use super::operation::{LoneRound, Operation};
 use super::step::{EncodedStep, HandoverRequest};
 use super::sums::SumsRequest;
 use super::write::Preface;
-use super::{ClientWrite, Durability, PutRequest};
+use super::{ClientWrite, Durability};
 use crate::collection::collected::CollectedDots;
 use crate::leaves::LeafSet;
 use crate::region::message::RelayRequest;
@@ -87,7 +87,7 @@ pub enum Call {
     Advertise(Box<Advertisement>),
     /// Likewise, with the texts of scripts, each as u32 and bytes.
     LoadScripts(Box<[u8]>),
-    /// A call of a later release, or a malformed one. It is refused.
+    /// A call of a later release, or a malformed step. It is refused.
     Unknown,
 }
 

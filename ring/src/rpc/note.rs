@@ -102,7 +102,7 @@ impl OwnedNote {
         self.note.is_second_step
     }
 
-    pub(super) fn borrow(&self) -> Note<'_> {
+    pub fn as_note(&self) -> Note<'_> {
         Note { first_step: self.first_step(), ..self.note }
     }
 }

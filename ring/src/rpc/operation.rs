@@ -125,16 +125,15 @@ impl Terms {
         self.min_acks > 0 || self.min_racks > 0
     }
 
-    pub fn write(self, into: &mut Vec<u8>) {
+    fn write(self, into: &mut Vec<u8>) {
         let Terms { is_linearizable, spares_unseen, is_dated, is_restore, .. } = self;
-        // The second byte is unused.
-        into.extend([is_linearizable, false, spares_unseen, is_dated, is_restore].map(u8::from));
+        into.extend([is_linearizable, spares_unseen, is_dated, is_restore].map(u8::from));
         into.extend([self.can_share.into(), self.min_acks, self.min_racks]);
         write_optional(self.lifetime, into);
     }
 
-    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let [is_linearizable, _, spares_unseen, is_dated, is_restore] =
+    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let [is_linearizable, spares_unseen, is_dated, is_restore] =
             reader.array()?.map(|flag| flag != 0);
         Some(Terms {
             is_linearizable,
@@ -150,7 +149,6 @@ impl Terms {
 }
 
 impl Write {
-    /// Leaves out the terms.
     fn encode(&self, into: &mut Vec<u8>) {
         let Surroundings { has_peers, has_partners, has_stale_nodes, .. } = self.surroundings;
         let is_lww = self.conflicts == Conflicts::LastWriteWins;
@@ -164,6 +162,7 @@ impl Write {
         write_optional(self.expiry.map(|expiry| expiry.0), into);
         write_optional(self.ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX)), into);
         write_u64(self.max_value_bytes as u64, into);
+        self.terms.write(into);
         into.extend(self.plain_rules.map(|rules| u8::from(rules.if_unchanged)));
     }
 
@@ -186,11 +185,11 @@ impl Write {
             expiry: read_optional(reader)?.map(Expiry),
             ttl: read_optional(reader)?.map(Duration::from_millis),
             max_value_bytes: reader.u64()?.try_into().ok()?,
+            terms: Terms::read(reader)?,
             plain_rules: reader.u8().map(|flag| PlainRules { if_unchanged: flag != 0 }),
             conflicts: if is_lww { Conflicts::LastWriteWins } else { Conflicts::Siblings },
             can_have_imports,
             surroundings,
-            terms: Terms::default(),
         })
     }
 }

@@ -65,7 +65,7 @@ pub enum Reply {
     Counters(Vec<(String, u64)>),
     /// Nothing was applied.
     Refused(ReplicaError),
-    /// A reply of a later release, or a malformed one.
+    /// A reply of a later release, or a malformed promise.
     Unknown,
 }
 

@@ -19,7 +19,7 @@ const FLAG_HASH: u8 = 4;
 const FLAG_SAME: u8 = 8;
 
 /// A request of a proposer, borrowed from its bytes. Its key may be another one of the leaf than that of
-/// the client. Release 0.2.0 ignores `wish` and `base`, which come last.
+/// the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step<'a> {
     /// The replica responds with a [`Promise`].
@@ -52,12 +52,6 @@ impl<'a> Step<'a> {
             }),
             _ => None,
         }
-    }
-
-    /// Whether the bytes begin like those of a step.
-    #[inline]
-    pub fn has_tag(bytes: &[u8]) -> bool {
-        matches!(bytes, [TAG_PREPARE | TAG_STORE, ..])
     }
 
     pub fn ballot(self) -> Ballot {

@@ -1,7 +1,7 @@
 //! Requests about the full sums of a partition, and their responses.
 
 use super::repair_log::LogPosition;
-use crate::bytes::Reader;
+use crate::bytes::{Reader, read_string, write_string};
 use crate::leaves::{LEAVES, LeafSet, LeafSums};
 
 /// A page of the log covers at most 64 chunks of about 4 KiB.
@@ -107,16 +107,16 @@ pub struct LogPage {
 }
 
 impl LogPage {
-    /// Leaves out `read_bytes`.
     pub fn write(&self, into: &mut Vec<u8>) {
         into.push(self.next.is_some().into());
         self.next.unwrap_or_default().write(into);
-        into.extend_from_slice(&self.entries);
+        write_string(&self.entries, into);
+        into.extend_from_slice(&self.read_bytes.to_le_bytes());
     }
 
-    pub fn read(reader: &mut Reader<'_>, read_bytes: u64) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let next = (reader.u8()? != 0).then_some(LogPosition::read(reader)?);
-        Some(LogPage { entries: reader.rest().to_vec(), next, read_bytes })
+        Some(LogPage { entries: read_string(reader)?.to_vec(), next, read_bytes: reader.u64()? })
     }
 }
 

@@ -41,7 +41,7 @@ pub struct AppliedWrite {
 }
 
 impl AppliedWrite {
-    /// `noted_result`: see [`Self::write_noted_result`].
+    /// `noted_result`: the note, if any, and then the result as the client gets it.
     pub fn new(
         object: Vec<u8>,
         delta: Option<Vec<u8>>,
@@ -57,12 +57,6 @@ impl AppliedWrite {
             Err(_) => WriteResult::Context(bytes.to_vec()),
         };
         AppliedWrite { object, delta, note: note.map(OwnedNote::from), result, hlc, siblings }
-    }
-
-    /// Appends the note, if any, and then the result as the client gets it.
-    pub fn write_noted_result(&self, into: &mut Vec<u8>) {
-        self.note.iter().for_each(|note| note.borrow().write(into));
-        self.result.write(into);
     }
 }
 

@@ -2,14 +2,11 @@
 
 use crate::Micros;
 use crate::bytes::Reader;
-use crate::gossip::codec;
 
-/// A query travels as gossip of kind 7, a response as kind 8.
-const QUERY_HEADER: [u8; 2] = [codec::VERSION, 7];
-const RESPONSE_HEADER: [u8; 2] = [codec::VERSION, 8];
+const TAG_QUERY: u8 = 0;
+const TAG_RESPONSE: u8 = 1;
 
-/// After the header come the fields in their order, times as u64 and flags as u8. Later releases
-/// may append fields.
+/// Encoded as a tag u8, then the fields in their order, times as u64 and flags as u8.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClockMessage {
     Query {
@@ -33,26 +30,27 @@ pub struct ClockResponse {
 }
 
 impl ClockMessage {
-    pub fn encode(&self) -> Vec<u8> {
+    pub fn write(&self, into: &mut Vec<u8>) {
         match *self {
             ClockMessage::Query { sent_at, is_mutual } => {
-                [&QUERY_HEADER[..], &sent_at.to_le_bytes(), &[is_mutual.into()]].concat()
+                into.push(TAG_QUERY);
+                into.extend(sent_at.to_le_bytes());
+                into.push(is_mutual.into());
             }
             ClockMessage::Response(ClockResponse { sent_at, clock, time, is_confirmed }) => {
-                let times = [sent_at, clock, time].map(u64::to_le_bytes);
-                [&RESPONSE_HEADER[..], times.as_flattened(), &[is_confirmed.into()]].concat()
+                into.push(TAG_RESPONSE);
+                into.extend([sent_at, clock, time].map(u64::to_le_bytes).as_flattened());
+                into.push(is_confirmed.into());
             }
         }
     }
 
-    /// `None` for other gossip and for malformed bytes.
-    pub fn decode(bytes: &[u8]) -> Option<ClockMessage> {
-        let mut reader = Reader::new(bytes);
-        match reader.array()? {
-            QUERY_HEADER => {
+    pub fn read(reader: &mut Reader<'_>) -> Option<ClockMessage> {
+        match reader.u8()? {
+            TAG_QUERY => {
                 Some(ClockMessage::Query { sent_at: reader.u64()?, is_mutual: reader.u8()? != 0 })
             }
-            RESPONSE_HEADER => Some(ClockMessage::Response(ClockResponse {
+            TAG_RESPONSE => Some(ClockMessage::Response(ClockResponse {
                 sent_at: reader.u64()?,
                 clock: reader.u64()?,
                 time: reader.u64()?,

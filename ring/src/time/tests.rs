@@ -1,6 +1,6 @@
 use super::*;
 use crate::NodeId;
-use crate::gossip::message::Message;
+use crate::bytes::Reader;
 
 const SECOND: u64 = 1_000_000;
 const START: u64 = 1_700_000_000 * SECOND;
@@ -173,19 +173,18 @@ fn own_step_is_noticed_at_the_next_reading_but_a_pause_is_none() {
 fn messages_have_fixed_bytes() {
     let response = ClockResponse { sent_at: 3, clock: 4, time: 5, is_confirmed: true };
     for (message, bytes) in [
-        (
-            ClockMessage::Query { sent_at: 3, is_mutual: true },
-            &b"\x02\x07\x03\0\0\0\0\0\0\0\x01"[..],
-        ),
+        (ClockMessage::Query { sent_at: 3, is_mutual: true }, &b"\0\x03\0\0\0\0\0\0\0\x01"[..]),
         (
             ClockMessage::Response(response),
-            b"\x02\x08\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x01",
+            b"\x01\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x01",
         ),
     ] {
-        assert_eq!(message.encode(), bytes);
-        assert_eq!(ClockMessage::decode(&[bytes, b"more"].concat()), Some(message));
-        assert!((0..bytes.len()).all(|len| ClockMessage::decode(&bytes[..len]).is_none()));
-        assert_eq!(Message::decode(bytes), None);
+        let mut written = Vec::new();
+        message.write(&mut written);
+        assert_eq!(written, bytes);
+        let read = |len| ClockMessage::read(&mut Reader::new(&bytes[..len]));
+        assert_eq!(read(bytes.len()), Some(message));
+        assert!((0..bytes.len()).all(|len| read(len).is_none()));
     }
 }
 

@@ -1,11 +1,8 @@
 //! What a node tells the others about its release.
 
 use crate::bytes::{Reader, read_text, write_text};
-use crate::gossip::codec;
 use crate::topology::ClusterVersion;
 
-/// An announcement travels as gossip of kind 6.
-const HEADER: [u8; 2] = [codec::VERSION, 6];
 const MAX_NAME_BYTES: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,8 +25,8 @@ impl Release {
     }
 }
 
-/// After the header: supported, pledged and current version 1 each, `is_new` 1, the name of the
-/// release (length 2, UTF-8). Later releases may append fields.
+/// Encoded as supported, pledged and current version 1 each, `is_new` 1, the name of the release
+/// (length 2, UTF-8).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Announcement {
     pub release: Release,
@@ -42,21 +39,17 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = HEADER.to_vec();
-        bytes.extend([self.release.supported.0, self.pledged.0, self.current.0]);
-        bytes.push(self.is_new.into());
-        write_text(&self.release.name, &mut bytes);
-        bytes
+    pub fn write(&self, into: &mut Vec<u8>) {
+        into.extend([self.release.supported.0, self.pledged.0, self.current.0]);
+        into.push(self.is_new.into());
+        write_text(&self.release.name, into);
     }
 
-    /// `None` for other gossip and for malformed bytes.
-    pub fn decode(bytes: &[u8]) -> Option<Announcement> {
-        let mut reader = Reader::new(bytes.strip_prefix(&HEADER)?);
+    pub fn read(reader: &mut Reader<'_>) -> Option<Announcement> {
         let [supported, pledged, current] = reader.array()?.map(ClusterVersion);
         let is_new = reader.u8()? != 0;
         let release = Release {
-            name: read_text(&mut reader, MAX_NAME_BYTES)?,
+            name: read_text(reader, MAX_NAME_BYTES)?,
             supported,
             oldest: ClusterVersion::FIRST,
         };

@@ -1,5 +1,5 @@
 use super::*;
-use crate::gossip::message::Message;
+use crate::bytes::Reader;
 use crate::keyspace::ReplicaCounts;
 use crate::placement::create_table;
 use crate::topology::{ClusterVersion, Command, StaleStep, VersionRaise};
@@ -103,15 +103,16 @@ fn only_a_cluster_of_new_nodes_pledges_by_itself() {
 }
 
 #[test]
-fn announcement_has_fixed_bytes_and_may_grow() {
+fn announcement_has_fixed_bytes() {
     let release = Release { name: "9.8".to_owned(), supported: ClusterVersion(4), oldest: FIRST };
     let pledged = ClusterVersion(3);
     let announcement = Announcement { release, pledged, current: FIRST, is_new: true };
-    let bytes = b"\x02\x06\x04\x03\x01\x01\x03\x009.8";
-    assert_eq!(announcement.encode(), bytes);
-    assert_eq!(Announcement::decode(&[&bytes[..], b"more"].concat()), Some(announcement));
-    assert!((0..bytes.len()).all(|len| Announcement::decode(&bytes[..len]).is_none()));
-    assert_eq!(Message::decode(bytes), None);
+    let mut bytes = Vec::new();
+    announcement.write(&mut bytes);
+    assert_eq!(bytes, b"\x04\x03\x01\x01\x03\x009.8");
+    let read = |len| Announcement::read(&mut Reader::new(&bytes[..len]));
+    assert_eq!(read(bytes.len()), Some(announcement));
+    assert!((0..bytes.len()).all(|len| read(len).is_none()));
 }
 
 #[test]

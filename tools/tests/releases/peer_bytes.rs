@@ -1,4 +1,5 @@
-//! Fixed bytes of the peer protocol: each message, and each variant inside one.
+//! Fixed bytes of the peer protocol: each message, and each variant inside one. Relays of other
+//! releases depend on those of reads, leaves, relay calls and refusals.
 
 use coronet_net::ParseOutcome;
 use coronet_peer::{
@@ -7,6 +8,7 @@ use coronet_peer::{
 use coronet_ring::causality::update::WriteKind;
 use coronet_ring::collection::cycles::Progress;
 use coronet_ring::data_types::MutationError;
+use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::leaves::LeafSet;
 use coronet_ring::region::message::{KeyPage, RelayRequest, WrittenKey};
 use coronet_ring::rpc::feed_log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
@@ -16,6 +18,9 @@ use coronet_ring::rpc::listing::{
 use coronet_ring::rpc::{
     AppliedWrite, Call, ClientWrite, Durability, Preface, ReplicaError, Reply,
 };
+use coronet_ring::time::ClockMessage;
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::upgrade::{Announcement, Release};
 use coronet_ring::{
     Actor, Cycle, Dot, Epoch, Expiry, Hlc, Horizon, Incarnation, KeyspaceId, NodeId, PartitionId,
 };
@@ -71,7 +76,8 @@ fn writes_have_fixed_bytes() {
             if_unchanged: has_options,
             is_last_resort: !has_options,
         };
-        pin_request(name, Call::Apply { write, preface: Preface::default(), durability, hint_for });
+        let apply = Call::Apply { write, preface: Preface::default(), durability, hint_for };
+        pin_request(&format!("5.{name}"), apply);
     }
     let durability = Durability::Durable;
     pin_request("merge", Call::Merge { object: "object".into(), durability, hint_for });
@@ -167,13 +173,13 @@ fn responses_have_fixed_bytes() {
     };
     let sums = Box::new(std::array::from_fn(|leaf| 3_u64.saturating_sub(leaf as u64)));
     for (name, response) in [
-        ("applied", applied),
+        ("5.applied", applied),
         ("stored", Reply::Stored),
         ("copy", Reply::Copy(Some("object".into()))),
         ("no_copy", Reply::Copy(None)),
         ("digest", Reply::Digest(2)),
         (
-            "keys",
+            "5.keys",
             Reply::Keys(Chunk {
                 requested: PartitionKeys { entries, is_complete: true },
                 ahead: Vec::new(),
@@ -229,6 +235,12 @@ fn notifications_have_fixed_bytes() {
         stale_version: 7,
     };
     pin_message("progress", PeerMessage::Progress(progress));
+    let [oldest, supported] = [1, 6].map(ClusterVersion);
+    let release = Release { name: "9.8".to_owned(), supported, oldest };
+    let announcement = Announcement { release, pledged: supported, current: oldest, is_new: true };
+    pin_message("announcement", PeerMessage::Announcement(announcement));
+    pin_message("clock", PeerMessage::Clock(ClockMessage::Query { sent_at: 1, is_mutual: true }));
+    pin_message("mask_secret", PeerMessage::MaskSecret(MaskSecret { drawn_at: 1, bytes: [2; 16] }));
 }
 
 #[test]

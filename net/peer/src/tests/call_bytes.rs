@@ -1,9 +1,7 @@
-//! Fixed bytes of the calls and replies that travel inside other messages, and of the records of
-//! the fast path. `tools/tests/releases/peer_bytes.rs` has those of their carriers.
+//! Fixed bytes of calls, replies and records. `tools/tests/releases/peer_bytes.rs` has the others.
 
 use std::time::Duration;
 
-use coronet_ring::bytes::Reader;
 use coronet_ring::causality::repetition::{Repetition, toggle_binding};
 use coronet_ring::causality::replacement::Base;
 use coronet_ring::causality::second_step::FirstStep;
@@ -16,11 +14,11 @@ use coronet_ring::consensus::{
 use coronet_ring::data_types::Mutation;
 use coronet_ring::gossip::runs::Runs;
 use coronet_ring::leaves::{LeafSet, LeafSums};
-use coronet_ring::quorum::{AckSummary, QuorumMode, QuorumSize};
+use coronet_ring::quorum::AckSummary;
 use coronet_ring::rpc::inventory::{
     GarbagePlaces, InventoryRequest, KeyspaceTotal, Totals, TotalsRequest,
 };
-use coronet_ring::rpc::listing::{Chunk, ChunkLimit, KeySummary, LeafKeysPage, PartitionKeys};
+use coronet_ring::rpc::listing::{Chunk, ChunkLimit, KeySummary, PartitionKeys};
 use coronet_ring::rpc::operation::{Operation, PlainRules, Terms, Verdict, Write};
 use coronet_ring::rpc::register::{Content, Register};
 use coronet_ring::rpc::repair_log::LogPosition;
@@ -29,20 +27,25 @@ use coronet_ring::rpc::step::{
 };
 use coronet_ring::rpc::sums::{LogPage, SumsRequest, SumsSnapshot};
 use coronet_ring::rpc::{
-    Advertisement, AppliedWrite, Call, CallKind, ClientWrite, Durability, Note, Preface,
-    PutOptions, PutRequest, Reply, RespAddress, WriteResult,
+    Advertisement, AppliedWrite, Call, CallKind, ClientWrite, Durability, Note, Preface, Reply,
+    RespAddress, WriteResult,
 };
 use coronet_ring::{
     Actor, CausalContext, Conflicts, Cycle, Dot, Expiry, Hlc, KeyspaceId, NodeId, PartitionId,
 };
 use coronet_wire::codec::AdminRequest;
 
-use super::fixed_bytes::{pin_bytes, read_pinned_bytes};
+use super::fixed_bytes::pin_bytes;
 use crate::record::{Record, RecordAction};
-use crate::{PeerMessage, SettingsDigest, identify_reply};
+use crate::{MessageError, PeerMessage, SettingsDigest};
 
+/// Also checks that a cut message is refused, and that a later release can add a field.
 fn pin_message(name: &str, message: &PeerMessage) {
-    assert_eq!(PeerMessage::decode(&pin_bytes(name, &encode(message))).as_ref(), Ok(message));
+    let bytes = pin_bytes(name, &encode(message));
+    assert_eq!(PeerMessage::decode(&bytes).as_ref(), Ok(message));
+    assert!((0..bytes.len()).all(|len| PeerMessage::decode(&bytes[..len]).is_err()), "{name}");
+    let extended = [&bytes[..bytes.len() - 1], b"\x01\x7f\x05\0\0\0field"].concat();
+    assert_eq!(PeerMessage::decode(&extended).as_ref(), Ok(message));
 }
 
 fn wrap_request(request: Call) -> PeerMessage {
@@ -195,37 +198,17 @@ fn list_verdicts() -> [(&'static str, Vec<u8>); 2] {
 
 fn pin_call(name: &str, kind: CallKind, call: Call) {
     assert_eq!(call.kind(), kind, "{name}");
-    pin_message(&format!("call.{name}"), &wrap_request(call));
+    pin_message(&format!("call.5.{name}"), &wrap_request(call));
 }
 
-fn pin_reply(name: &str, kind: CallKind, reply: Reply) {
-    assert_eq!(
-        decode_reply(kind, &pin_bytes(&format!("call_reply.{name}"), &encode_reply(reply.clone()))),
-        reply
-    );
+fn pin_reply(name: &str, response: Reply) {
+    pin_message(&format!("call_reply.5.{name}"), &PeerMessage::Response { rpc_id: 1, response });
 }
 
 fn encode(message: &PeerMessage) -> Vec<u8> {
     let mut bytes = Vec::new();
     message.write(&mut bytes);
     bytes
-}
-
-fn encode_reply(response: Reply) -> Vec<u8> {
-    encode(&PeerMessage::Response { rpc_id: 1, response })
-}
-
-fn decode_reply(kind: CallKind, bytes: &[u8]) -> Reply {
-    let Ok(PeerMessage::Response { response, .. }) = PeerMessage::decode(bytes) else {
-        panic!("no response")
-    };
-    identify_reply(kind, response)
-}
-
-/// Gives a numbered message another number and body. Its own body is empty.
-fn renumber(mut message: Vec<u8>) -> Vec<u8> {
-    message.truncate(message.len() - 7);
-    [&message[..], &0xfffe_u16.to_le_bytes(), b"\x04\0\0\0body\0"].concat()
 }
 
 #[test]
@@ -245,16 +228,14 @@ fn messages_of_repair_have_fixed_bytes() {
     pin_call("list_garbage_places", ListGarbagePlaces, Call::Inventory(garbage));
 
     let snapshot = SumsSnapshot { sums: build_sums(), head: POSITION, stamp: 9 };
-    for kind in [plain, Residue] {
-        pin_reply("snapshot", kind, Reply::Snapshot(snapshot.clone()));
-    }
+    pin_reply("snapshot", Reply::Snapshot(snapshot));
     let page = LogPage { entries: "entries".into(), next: Some(POSITION), read_bytes: 9 };
-    pin_reply("log_page", ReadLog, Reply::LogPage(page));
-    pin_reply("log_page.last", ReadLog, Reply::LogPage(LogPage::default()));
-    pin_reply("registers", ListRegisters, Reply::Registers(build_register_page()));
-    pin_reply("collected", ExchangeCollected, Reply::Collected(build_bound()));
-    pin_reply("totals", ListTotals, Reply::Totals(build_totals()));
-    pin_reply("garbage_places", ListGarbagePlaces, Reply::GarbagePlaces(build_places()));
+    pin_reply("log_page", Reply::LogPage(page));
+    pin_reply("log_page.last", Reply::LogPage(LogPage::default()));
+    pin_reply("registers", Reply::Registers(build_register_page()));
+    pin_reply("collected", Reply::Collected(build_bound()));
+    pin_reply("totals", Reply::Totals(build_totals()));
+    pin_reply("garbage_places", Reply::GarbagePlaces(build_places()));
 }
 
 #[test]
@@ -281,36 +262,24 @@ fn messages_of_rounds_have_fixed_bytes() {
         pin_call(name, Store, Call::Step(commit));
     }
     for (name, operation) in list_operations() {
-        let name = format!("forward.{name}");
-        let mut delta = [&[0; 12][..], &[3]].concat();
-        operation.encode(&mut delta);
-        match operation.write {
-            None => pin_call(&name, Forward, Call::Forward(operation.into())),
-            // A write has these bytes after its terms.
-            Some(_) => {
-                assert_eq!(Operation::read(&mut Reader::new(&delta[13..])), Some(operation));
-                let carrier =
-                    Call::MergeDelta { delta, durability: Durability::Durable, hint_for: None };
-                pin_bytes(&format!("call.{name}"), &encode(&wrap_request(carrier)));
-            }
-        }
+        pin_call(&format!("forward.{name}"), Forward, Call::Forward(operation.into()));
     }
 
-    pin_reply("promise", Prepare, Reply::Promise(build_promise(false)));
-    pin_reply("promise.unsteady", Prepare, Reply::Promise(build_promise(true)));
+    pin_reply("promise", Reply::Promise(build_promise(false)));
+    pin_reply("promise.unsteady", Reply::Promise(build_promise(true)));
     for (name, hash) in [("promise.head", None), ("promise.hash", Some(8))] {
         let head = Promise { extent: Extent::Head { hash }, ..build_promise(true) };
-        pin_reply(name, Prepare, Reply::Promise(head));
+        pin_reply(name, Reply::Promise(head));
     }
     let same = Promise { extent: Extent::Same, ..build_promise(false) };
-    pin_reply("promise.same", Prepare, Reply::Promise(same));
-    [Prepare, Store].into_iter().for_each(|kind| pin_reply("outbid", kind, Reply::Outbid(7)));
+    pin_reply("promise.same", Reply::Promise(same));
+    pin_reply("outbid", Reply::Outbid(7));
     let acks = AckSummary { acknowledgments: 3, racks: 2, ..AckSummary::default() };
     for (name, verdict) in list_verdicts() {
         assert_eq!(Verdict::decode(&verdict).unwrap().encode(), verdict);
-        pin_reply(&format!("verdict.{name}"), Forward, Reply::Verdict { verdict, acks });
+        pin_reply(&format!("verdict.{name}"), Reply::Verdict { verdict, acks });
     }
-    pin_reply("in_doubt", Forward, Reply::InDoubt);
+    pin_reply("in_doubt", Reply::InDoubt);
 }
 
 #[test]
@@ -347,10 +316,10 @@ fn messages_of_writes_have_fixed_bytes() {
         let (object, note, hlc) = ("object".into(), note.map(Into::into), Hlc(hlc));
         let write = AppliedWrite { object, delta: None, note, result, hlc, siblings: 2 };
         let reply = Reply::Applied { write, is_stored: false };
-        pin_reply(&format!("applied.{name}"), CallKind::Apply, reply);
+        pin_reply(&format!("applied.{name}"), reply);
     }
-    pin_reply("report", CallKind::Merge, Reply::Report("object".into()));
-    pin_reply("needs_copies", CallKind::Apply, Reply::NeedsCopies);
+    pin_reply("report", Reply::Report("object".into()));
+    pin_reply("needs_copies", Reply::NeedsCopies);
 }
 
 #[test]
@@ -360,13 +329,13 @@ fn messages_of_reads_have_fixed_bytes() {
     }
     let limit = ChunkLimit { keys: 7, lookahead: 8 };
     pin_call("list", CallKind::List, Call::List { prefix: "prefix".into(), after: None, limit });
-    pin_reply("keys", CallKind::List, Reply::Keys(build_chunk()));
+    pin_reply("keys", Reply::Keys(build_chunk()));
 }
 
 #[test]
-fn numbered_messages_have_fixed_bytes() {
+fn other_messages_have_fixed_bytes() {
     pin_call("compact", CallKind::Compact, Call::Compact { starts: true });
-    pin_reply("counters", CallKind::Compact, Reply::Counters(vec![("name".into(), 7)]));
+    pin_reply("counters", Reply::Counters(vec![("name".into(), 7)]));
     pin_call("describe_keyspace", CallKind::DescribeKeyspace, Call::DescribeKeyspace);
     let address = RespAddress { host: "host".into(), port: 9 };
     let advertisement = Advertisement {
@@ -380,14 +349,11 @@ fn numbered_messages_have_fixed_bytes() {
     pin_call("load_scripts", CallKind::LoadScripts, Call::LoadScripts(Box::new(*b"\x01\0\0\0a")));
     let mut operation = list_operations().into_iter().find(|it| it.0 == "write").unwrap().1;
     let mut write = operation.write.clone().unwrap();
-    pin_reply("waiting", CallKind::Forward, Reply::Waiting);
+    pin_reply("waiting", Reply::Waiting);
     let second = Terms { spares_unseen: true, is_dated: true, ..Terms::default() };
     write.terms = Terms { lifetime: Some(9), min_acks: 3, min_racks: 2, ..second };
     operation.write = Some(write);
-    // The sample sets the byte of the terms that no node reads.
-    let forward = wrap_request(Call::Forward(operation.into()));
-    assert_eq!(PeerMessage::decode(&read_pinned_bytes("call.forward.terms")), Ok(forward.clone()));
-    pin_message("call.forward.terms.2", &forward);
+    pin_call("forward.terms", CallKind::Forward, Call::Forward(operation.into()));
     let delete = ConditionalWrite::new(Condition::Always, Action::Delete);
     let mut step = BatchStep::new(delete, Some(Expiry(9)));
     step.is_relative = true;
@@ -403,10 +369,6 @@ fn numbered_messages_have_fixed_bytes() {
     );
     let change = Change { value: Some(b"value"), ..Change::default() };
     pin_bytes("token.bound", &toggle_binding(&[7; 16], &change));
-    let unknown = pin_bytes("call.unknown", &renumber(encode(&wrap_request(Call::Unknown))));
-    assert_eq!(PeerMessage::decode(&unknown), Ok(wrap_request(Call::Unknown)));
-    let unknown = pin_bytes("call_reply.unknown", &renumber(encode_reply(Reply::Unknown)));
-    assert_eq!(decode_reply(CallKind::Compact, &unknown), Reply::Unknown);
 }
 
 #[test]
@@ -484,54 +446,19 @@ fn records_and_settings_have_fixed_bytes() {
 }
 
 #[test]
-fn other_page_or_cut_entry_is_no_inventory() {
-    let whole = encode_reply(Reply::GarbagePlaces(build_places()));
-    let Reply::Page(mut page) = decode_reply(CallKind::ListGarbage, &whole) else {
-        panic!("no page")
-    };
-    page.next.as_mut().unwrap().pop();
-    for other in
-        [Reply::Page(page), Reply::Page(LeafKeysPage::default()), Reply::Totals(build_totals())]
-    {
-        assert_eq!(decode_reply(CallKind::ListGarbagePlaces, &encode_reply(other)), Reply::Unknown);
+fn unknown_call_or_reply_of_a_later_release_retains_its_rpc_id() {
+    let request = wrap_request(Call::Unknown);
+    let response = PeerMessage::Response { rpc_id: 1, response: Reply::Unknown };
+    for (kind, message) in [(126, request), (254, response)] {
+        let bytes = [&[kind], &encode(&message)[1..], b"fields"].concat();
+        assert_eq!(PeerMessage::decode(&bytes), Ok(message));
     }
 }
 
 #[test]
-fn cut_call_is_not_taken_for_its_carrier() {
-    let durability = Durability::Durable;
-    let apply = |context: &[u8]| Call::Apply {
-        write: ClientWrite { context: context.to_vec(), ..ClientWrite::default() },
-        preface: Preface::default(),
-        durability,
-        hint_for: None,
-    };
-    let prepare = [&[0; 12][..], &[1], &[7; 8], b"\x03\0\0\0ke"].concat();
-    let preface = b"\xff\x02\0\0\0\0\x01\x04\0\0\0copy";
-    let mut carriers = vec![
-        Call::MergeDelta { delta: prepare, durability, hint_for: None },
-        Call::ListForgotten { after: Some(b"inventory of totals:\0\x07".into()) },
-    ];
-    carriers.extend((1..preface.len()).map(|len| apply(&preface[..len])));
-    for carrier in carriers {
-        assert_eq!(
-            PeerMessage::decode(&encode(&wrap_request(carrier))),
-            Ok(wrap_request(Call::Unknown))
-        );
-    }
-    assert_ne!(
-        PeerMessage::decode(&encode(&wrap_request(apply(preface)))),
-        Ok(wrap_request(Call::Unknown))
-    );
-}
-
-#[test]
-fn malformed_section_of_a_listing_is_rejected() {
-    let encode_section = |object: &[u8], is_complete| {
-        let entries = vec![KeySummary { key: Vec::new(), object: object.to_vec() }];
-        let requested = PartitionKeys { entries, is_complete };
-        encode_reply(Reply::Keys(Chunk { requested, ahead: Vec::new() }))
-    };
-    assert!(PeerMessage::decode(&encode_section(&[1, 0, 2], true)).is_err());
-    assert_eq!(decode_reply(CallKind::List, &encode_section(&[1, 0, 2, 0], false)), Reply::Unknown);
+fn incomplete_listing_without_a_key_is_rejected() {
+    let requested = PartitionKeys { entries: Vec::new(), is_complete: false };
+    let response = Reply::Keys(Chunk { requested, ahead: Vec::new() });
+    let bytes = encode(&PeerMessage::Response { rpc_id: 1, response });
+    assert_eq!(PeerMessage::decode(&bytes), Err(MessageError::Malformed("listing")));
 }

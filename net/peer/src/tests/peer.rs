@@ -22,7 +22,7 @@ fn generate_bytes() -> impl Strategy<Value = Vec<u8>> {
     vec(any::<u8>(), 0..40)
 }
 
-/// No context begins like a preface or a note, and none has the size of a number.
+/// No context begins like a note, and none has the size of a number.
 fn generate_context() -> impl Strategy<Value = Vec<u8>> {
     generate_bytes().prop_filter("no context", |it| it.first() != Some(&255) && it.len() != 8)
 }
@@ -40,7 +40,7 @@ fn generate_request() -> impl Strategy<Value = Call> {
     let value = proptest::option::of(generate_bytes());
     let options = (any::<bool>(), any::<Option<u64>>(), any::<Option<u64>>(), any::<[bool; 2]>());
     let kinds = vec![WriteKind::Plain, WriteKind::Mutation, WriteKind::RetriedMutation];
-    let write = (proptest::sample::select(kinds), value, generate_context(), token, options)
+    let write = (proptest::sample::select(kinds), value, generate_bytes(), token, options)
         .prop_map(
             |(
                 kind,
@@ -316,11 +316,11 @@ fn apply_request_encodes_to_known_bytes() {
     let mut golden = vec![1, 2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0];
     golden.extend([8, 0, 0, 0, 0, 0, 0, 0, 6, 0, 0, 0]);
     golden.extend([9, 0, 1, 0, 0, 0, b'k']);
-    golden.extend([1, 1, 0, 0, 0, b'v', 2, 0, 0, 0, b'c', b'x', 1, 1]);
+    golden.extend([0, 1, 1, 0, 0, 0, b'v', 2, 0, 0, 0, b'c', b'x', 1, 1]);
     golden.extend([7; 16]);
-    golden.extend([1, 1, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-    golden.extend([3, 1, 8, 0, 0, 0, 3, 2, 0, 0, 0, 0, 0, 0]);
-    golden.extend([128, 8, 0, 0, 0, 5, 4, 0, 0, 0, 0, 0, 0, 129, 0, 0, 0, 0]);
+    golden.extend([1, 3, 2, 0, 0, 0, 0, 0, 0, 1, 5, 4, 0, 0, 0, 0, 0, 0, 1, 0]);
+    golden.extend([0, 0, 0, 0]);
+    golden.extend([1, 1, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     assert_eq!(encoded, golden);
 }
 

@@ -49,7 +49,7 @@ use crate::node::message::{
 use coronet_front_end::script::ScriptCache;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_ring::gossip::mask_secret::MaskSecret;
-use coronet_ring::rpc::{Advertisement, CallKind, Reply, RespAddress};
+use coronet_ring::rpc::{Advertisement, Reply, RespAddress};
 use coronet_ring::{CoreId, PartitionMap};
 
 use super::message::control_layout::ControlLayout;
@@ -211,12 +211,7 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     pub(super) fn on_page_fetched(&self, call: PageCall, response: Reply) {
-        let rpc = SessionRpc {
-            session: call.session,
-            key: Vec::new(),
-            cycle: call.cycle,
-            kind: CallKind::ListLeaves { is_transfer: true },
-        };
+        let rpc = SessionRpc { session: call.session, key: Vec::new(), cycle: call.cycle };
         self.update_state(|state| {
             state.repair.on_session_response(&rpc, call.source, response, &mut state.coordination);
         });

@@ -7,10 +7,8 @@ use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_peer::PeerMessage;
 use coronet_ring::gossip::exchange::GossipEvent;
-use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::time::ClockMessage;
 use coronet_ring::topology::log::Output;
-use coronet_ring::upgrade::Announcement;
 use coronet_ring::{CoreId, Horizon, NodeId, PartitionMap};
 
 use super::ClusterState;
@@ -294,16 +292,14 @@ impl<E: NodeEnv> ClusterState<E> {
         match message {
             // Coordination handles RPCs itself.
             PeerMessage::Request { .. } | PeerMessage::Response { .. } => {}
+            PeerMessage::Announcement(announcement) => {
+                self.membership.on_announcement(from, announcement);
+            }
+            PeerMessage::Clock(message) => self.on_clock_message(from, message),
+            PeerMessage::MaskSecret(secret) => {
+                self.secret.on_heard(secret, self.coordination.links_mut());
+            }
             PeerMessage::Gossip(gossip) => {
-                if let Some(announcement) = Announcement::decode(&gossip) {
-                    return self.membership.on_announcement(from, announcement);
-                }
-                if let Some(message) = ClockMessage::decode(&gossip) {
-                    return self.on_clock_message(from, message);
-                }
-                if let Some(secret) = MaskSecret::from_gossip(&gossip) {
-                    return self.secret.on_heard(secret, self.coordination.links_mut());
-                }
                 let events = self.membership.on_gossip(&gossip, self.coordination.links_mut());
                 self.handle_gossip_events(events);
             }

@@ -146,12 +146,7 @@ impl<E: NodeEnv> State<E> {
         let deadline = Some(self.coordination.env().now().after(BACKGROUND_RPC_TIMEOUT));
         let request =
             OutgoingRequest { keyspace, partition, key: Vec::new(), deadline, cycle, request };
-        let purpose = RpcPurpose::AntiEntropy(SessionRpc {
-            session,
-            key: Vec::new(),
-            cycle,
-            kind: request.request.kind(),
-        });
+        let purpose = RpcPurpose::AntiEntropy(SessionRpc { session, key: Vec::new(), cycle });
         self.pending_pages.insert(session, call);
         if let Err(error) = self.coordination.send_request(source, request, purpose) {
             self.return_page(session, Reply::Refused(error));

@@ -47,7 +47,7 @@ impl<E: NodeEnv> SharedSecret<E> {
 
     pub fn on_connected(&self, node: NodeId, links: &mut PeerLinks) {
         if let Some(secret) = self.secret {
-            links.send(node, &PeerMessage::Gossip(secret.to_gossip()));
+            links.send(node, &PeerMessage::MaskSecret(secret));
         }
     }
 

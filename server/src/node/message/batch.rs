@@ -159,6 +159,7 @@ pub enum BatchedAnswer {
     Stored,
     Digest(u64),
     Copy(Option<Span>),
+    Promise(Span),
 }
 
 impl BatchedAnswer {
@@ -168,6 +169,7 @@ impl BatchedAnswer {
             Answer::Stored => BatchedAnswer::Stored,
             Answer::Digest(digest) => BatchedAnswer::Digest(digest),
             Answer::Copy(copy) => BatchedAnswer::Copy(copy.map(|copy| arena.push(copy))),
+            Answer::Promise(promise) => BatchedAnswer::Promise(arena.push(promise)),
         }
     }
 
@@ -177,6 +179,7 @@ impl BatchedAnswer {
             BatchedAnswer::Stored => Answer::Stored,
             BatchedAnswer::Digest(digest) => Answer::Digest(digest),
             BatchedAnswer::Copy(copy) => Answer::Copy(copy.map(|copy| arena.get(copy))),
+            BatchedAnswer::Promise(promise) => Answer::Promise(arena.get(promise)),
         }
     }
 }

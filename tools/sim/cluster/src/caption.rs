@@ -26,14 +26,10 @@ pub fn describe_frames(mut bytes: &[u8]) -> (String, bool) {
             FrameKind::Batch => {
                 for message in Batch::new(frame.body) {
                     let message = PeerMessage::decode(message);
-                    let is_gossip = matches!(
+                    concerns_clients |= matches!(
                         message,
-                        Ok(PeerMessage::Gossip(_)
-                            | PeerMessage::TopologyLog(_)
-                            | PeerMessage::RelayReport(_)
-                            | PeerMessage::Progress(_))
+                        Ok(PeerMessage::Request { .. } | PeerMessage::Response { .. }) | Err(_)
                     );
-                    concerns_clients |= !is_gossip;
                     push(message.map_or_else(
                         |error| error.to_string(),
                         |message| describe_message(&message),
@@ -55,6 +51,9 @@ pub fn describe_frames(mut bytes: &[u8]) -> (String, bool) {
 fn describe_message(message: &PeerMessage) -> String {
     match message {
         PeerMessage::Gossip(_) => "gossip".to_owned(),
+        PeerMessage::Announcement(it) => format!("release {}", it.release.name),
+        PeerMessage::Clock(_) => "clock".to_owned(),
+        PeerMessage::MaskSecret(_) => "secret for masks".to_owned(),
         PeerMessage::Progress(progress) => format!("in cycle {}", progress.horizon.cycle.0),
         PeerMessage::RelayReport(_) => "report of the relay".to_owned(),
         PeerMessage::TopologyLog(_) => "topology log".to_owned(),

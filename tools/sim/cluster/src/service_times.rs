@@ -205,9 +205,9 @@ impl Bill {
                 RecordAction::Merge { object, .. } => {
                     self.charge_request(Some(object.len()), count)
                 }
-                RecordAction::Read { .. } | RecordAction::Step(_) => {
-                    self.charge_request(None, count)
-                }
+                RecordAction::Read { .. }
+                | RecordAction::MonotonicRead { .. }
+                | RecordAction::Step(_) => self.charge_request(None, count),
             });
             return prices.sum();
         };

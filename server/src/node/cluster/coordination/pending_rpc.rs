@@ -24,7 +24,6 @@ pub struct SessionRpc {
     /// Empty if the request concerns the partition.
     pub key: Vec<u8>,
     pub cycle: Cycle,
-    pub kind: CallKind,
 }
 
 /// The kind of an inventory, with the number that its planner has chosen.
@@ -71,20 +70,6 @@ pub enum RpcPurpose {
         bytes: Option<u64>,
         deadline: Option<Nanos>,
     },
-}
-
-impl RpcPurpose {
-    /// `Some` for each call that can have a [disguised reply](coronet_peer::identify_reply).
-    pub(super) fn find_call_kind(&self) -> Option<CallKind> {
-        match self {
-            RpcPurpose::Request { kind, .. } | RpcPurpose::AntiEntropy(SessionRpc { kind, .. }) => {
-                Some(*kind)
-            }
-            RpcPurpose::Inventory(InventoryRpc::Totals(_)) => Some(CallKind::ListTotals),
-            RpcPurpose::Inventory(InventoryRpc::Garbage(_)) => Some(CallKind::ListGarbagePlaces),
-            _ => None,
-        }
-    }
 }
 
 pub(super) struct PendingRpc {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
+use coronet_peer::PeerMessage;
 use coronet_peer::record::{Answer, Record, RecordAction};
-use coronet_peer::{PeerMessage, identify_reply};
 use coronet_probe::Promotion;
 use coronet_ring::rpc::step::EncodedStep;
 use coronet_ring::rpc::{Call, CallKind, Durability, ReplicaError, Reply};
@@ -235,7 +235,7 @@ impl<E: NodeEnv> Coordination<E> {
         self.lanes[lane].links_mut().receive_with(conn, bytes, &mut |message| {
             if let Some((rpc_id, answer)) = Answer::parse(message) {
                 if let Some(answer) = answer.filter(|_| is_step(rpc_id)) {
-                    step_replies.push((rpc_id, answer.to_step_reply()));
+                    step_replies.push((rpc_id, answer.to_reply()));
                     return true;
                 }
                 if answer.is_none() && self.fast_requests.take_report(from, rpc_id, message) {
@@ -284,7 +284,7 @@ impl<E: NodeEnv> Coordination<E> {
             }
             let answer = answer.resolve(&batch.arena);
             if is_step(rpc_id) {
-                self.on_step_reply(self.me, rpc_id, answer.to_step_reply());
+                self.on_step_reply(self.me, rpc_id, answer.to_reply());
                 continue;
             }
             let arrival = Arrival { from: self.me, rpc_id, answer: Some(answer), now };
@@ -386,19 +386,14 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     /// A response from another node, or from a data core of this one (`from` is this node).
-    pub fn on_response(&mut self, from: NodeId, rpc_id: u64, mut response: Reply) {
+    pub fn on_response(&mut self, from: NodeId, rpc_id: u64, response: Reply) {
         if is_step(rpc_id) {
-            return self.on_step_reply(from, rpc_id, identify_reply(CallKind::Prepare, response));
+            return self.on_step_reply(from, rpc_id, response);
         }
         let is_report = matches!(response, Reply::Report(_));
         let is_last = !is_report
             && !matches!(response, Reply::Applied { is_stored: false, .. } | Reply::Waiting);
         let Some(rpc) = self.match_response(from, rpc_id, is_report, is_last) else { return };
-        if from != self.me
-            && let Some(kind) = rpc.purpose.find_call_kind()
-        {
-            response = identify_reply(kind, response);
-        }
         match rpc.purpose {
             RpcPurpose::Inbound { lane, rpc_id, bytes, .. } => {
                 self.lanes[lane]

@@ -167,5 +167,5 @@ impl<E: NodeEnv> ClockDriver<E> {
 }
 
 fn send_message(to: NodeId, message: ClockMessage, links: &mut PeerLinks) {
-    links.send(to, &PeerMessage::Gossip(message.encode()));
+    links.send(to, &PeerMessage::Clock(message));
 }

@@ -59,7 +59,7 @@ impl UpgradeDriver {
     }
 
     pub(super) fn announce_to(&self, node: NodeId, links: &mut PeerLinks) {
-        links.send(node, &PeerMessage::Gossip(self.announced.encode()));
+        links.send(node, &PeerMessage::Announcement(self.announced.clone()));
     }
 
     /// The node may have restarted with another release. Also forgets nodes that are gone.

@@ -276,12 +276,7 @@ impl<E: NodeEnv> Runner<E> {
         let Some(request) = request else { return Vec::new() };
         let key = request.key.clone();
         let cycle = request.cycle;
-        let purpose = RpcPurpose::AntiEntropy(SessionRpc {
-            session: id,
-            key: key.clone(),
-            cycle,
-            kind: request.request.kind(),
-        });
+        let purpose = RpcPurpose::AntiEntropy(SessionRpc { session: id, key: key.clone(), cycle });
         let Err(error) = coordination.send_request(to, request, purpose) else {
             return Vec::new();
         };

@@ -63,7 +63,7 @@ impl<E: NodeEnv> Context<E> {
         }
         let batch = &mut *self.open_batch(ControlId::of_rpc(rpc_id));
         let bytes = batch.arena.push_with(|into| promise.write(into));
-        batch.answers.push((rpc_id, BatchedAnswer::Copy(Some(bytes))));
+        batch.answers.push((rpc_id, BatchedAnswer::Promise(bytes)));
     }
 
     #[inline]

@@ -7,8 +7,8 @@ use coronet_lsm::PrefetchedGroup;
 use coronet_peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, Promotion, seeded};
 use coronet_ring::causality::replacement::Base;
-use coronet_ring::rpc::ReplicaError;
 use coronet_ring::rpc::step::Step;
+use coronet_ring::rpc::{MAX_MONOTONIC_INLINE_BYTES, ReplicaError};
 use coronet_ring::{KeyspaceId, Subpartition};
 use smallvec::SmallVec;
 
@@ -99,6 +99,23 @@ impl<E: NodeEnv> Replica<E> {
         }
     }
 
+    /// `None` if nothing was answered.
+    #[inline(always)]
+    fn execute_read(
+        self: &Rc<Self>,
+        read: CopyRead,
+        record: &Record<'_>,
+        keyspace: &Rc<OpenKeyspace<E>>,
+        engine_key: &[u8],
+    ) -> Option<()> {
+        let is_complete = !self.store.incomplete().contains(record.partition)
+            || seeded(Bug::IncompleteReplicaCompares);
+        // No fallback is asked about a head.
+        let is_replica = read.head.is_some()
+            || self.context.is_replica(to_leaf(engine_key), keyspace.replication());
+        (is_complete && is_replica).then(|| self.read_copy(read, keyspace, engine_key))
+    }
+
     /// `None` if nothing was written or answered.
     #[inline]
     fn execute_record(
@@ -109,6 +126,7 @@ impl<E: NodeEnv> Replica<E> {
     ) -> Option<()> {
         let keyspace = &self.store.keyspaces().get(record.keyspace)?;
         let head = record.head;
+        let read = |max_inline_bytes| CopyRead { rpc_id, max_inline_bytes, head };
         match record.action {
             RecordAction::Merge { object, durability } => {
                 let base = head.map(|head| Base { head, sum: record.sum });
@@ -134,13 +152,11 @@ impl<E: NodeEnv> Replica<E> {
                 Some(())
             }
             RecordAction::Read { max_inline_bytes } => {
-                let is_complete = !self.store.incomplete().contains(record.partition)
-                    || seeded(Bug::IncompleteReplicaCompares);
-                // No fallback is asked about a head.
-                let is_replica = head.is_some()
-                    || self.context.is_replica(to_leaf(engine_key), keyspace.replication());
-                let read = CopyRead { rpc_id, max_inline_bytes, head };
-                (is_complete && is_replica).then(|| self.read_copy(read, keyspace, engine_key))
+                self.execute_read(read(max_inline_bytes), record, keyspace, engine_key)
+            }
+            RecordAction::MonotonicRead { is_whole } => {
+                let read = read(if is_whole { u32::MAX } else { MAX_MONOTONIC_INLINE_BYTES });
+                self.execute_read(read, record, keyspace, engine_key)
             }
             RecordAction::Step(step) => {
                 self.execute_step(rpc_id, record, step);
