@@ -8,6 +8,10 @@ use thiserror::Error;
 
 use super::{PEER_VERSION, peer_version_of};
 
+/// As the whole body of a handshake frame, asks a node for its release. Every release refuses it as
+/// malformed; from 0.4.0 on, the oldest and the newest protocol version follow the reason.
+pub const VERSION_QUESTION: &[u8] = &[0];
+
 /// Identity of a node at one end of a link. Body: oldest and newest protocol version u8 each,
 /// cluster u64, node u128, incarnation u64, epoch u64, origin u64, address hash u64, number of
 /// control cores u8, sending and receiving control core u8 each. Later versions may append fields.

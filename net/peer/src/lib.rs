@@ -42,7 +42,7 @@ pub use frame::{
     Batch, Credit, FRAME_HEADER_BYTES, Frame, FrameKind, PeerFrameError, begin_batch, begin_frame,
     finish_frame,
 };
-pub use handshake::{HandshakeError, LinkEnds, PeerHandshake};
+pub use handshake::{HandshakeError, LinkEnds, PeerHandshake, VERSION_QUESTION};
 pub use message::{MessageError, PeerMessage};
 pub use settings_digest::SettingsDigest;
 

@@ -61,6 +61,14 @@ pub enum DaemonError {
          empty data directory"
     )]
     Removed,
+    #[error(
+        "an older release runs at {}, and release {} cannot work beside it; the data directory is \
+         unchanged: start the old coronetd on it again, or stop all nodes before you start the \
+         first new one (docs/UPGRADING.md)",
+        .0.join(", "),
+        env!("CARGO_PKG_VERSION")
+    )]
+    OlderNodes(Vec<String>),
     #[error("cannot open the engine of {core}: {cause}; check the disk with `coronet doctor`")]
     Engine { core: coronet_ring::CoreId, cause: OpenError },
     #[error(
@@ -106,6 +114,7 @@ impl DaemonError {
             | DaemonError::Cluster(_)
             | DaemonError::JoinWithData
             | DaemonError::ReplaceWithData { .. }
+            | DaemonError::OlderNodes(_)
             | DaemonError::Removed => 65,
             DaemonError::Join { .. } => 63,
             DaemonError::Engine { .. } => 66,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coronet_net::client::{Client, ClientError, blocking, tls};
+use coronet_net::client::{Client, ClientError, blocking};
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::snapshot::{self, Snapshot, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
@@ -54,9 +54,7 @@ pub(super) fn find_entry(config: &Config, dir: &Path) -> Result<Entry, SearchErr
     if !is_new || !config.cluster.is_clustered() {
         return Ok(Entry::Resuming);
     }
-    super::security::check_files(config)?;
-    let files = config.security.tls_files();
-    let tls = files.map(|it| tls::load_mutual_config(&it.ca, &it.cert, &it.key)).transpose()?;
+    let tls = super::security::load_client_tls(config)?;
     let contact =
         config.cluster.join.clone().or_else(|| contact::find_member(config, tls.as_ref()));
     let contact = match contact {
@@ -100,9 +98,13 @@ pub(super) fn report_former_self(config: &Config, view: &JoinedView) {
 }
 
 /// `None` also for a damaged file, which the start reports later.
-fn read_view(dir: &Path) -> Option<Snapshot> {
+pub(super) fn read_encoded_view(dir: &Path) -> Option<Vec<u8>> {
     let file = std::fs::read(dir.join(FileKind::ClusterView.name())).ok()?;
-    snapshot::decode(CLUSTER_VIEW.decode_content(&file).ok()?).ok()
+    Some(CLUSTER_VIEW.decode_content(&file).ok()?.to_vec())
+}
+
+fn read_view(dir: &Path) -> Option<Snapshot> {
+    snapshot::decode(&read_encoded_view(dir)?).ok()
 }
 
 /// The peer address that the node had in its last run as a member.

@@ -1,11 +1,11 @@
 //! `coronetd`: runs a node as a process.
 //!
-//! A start reads the settings, finds the node's address and cluster (`search`), checks the machine
-//! ([`crate::rt::preflight`]), opens the data directory on a short-lived executor, then starts one
-//! executor per core and opens an engine on each data core. The node serves once all engines are
-//! open. The first SIGTERM or SIGINT finishes requests in flight and closes the engines; the second
-//! ends the process at once; SIGHUP reopens the log file. Each kind of failure is one line and has
-//! its own exit code ([`DaemonError`]).
+//! A start reads the settings, finds the node's address and cluster (`search`), makes sure that no
+//! older release runs there (`older_nodes`), checks the machine ([`crate::rt::preflight`]), opens the
+//! data directory on a short-lived executor, then starts one executor per core and opens an engine
+//! on each data core. The node serves once all engines are open. The first SIGTERM or SIGINT
+//! finishes requests in flight and closes the engines; the second ends the process at once; SIGHUP
+//! reopens the log file. Each kind of failure is one line and has its own exit code ([`DaemonError`]).
 
 mod allocator;
 mod cli;
@@ -20,6 +20,7 @@ mod join;
 mod local_memory;
 mod logins;
 mod mask_secret;
+mod older_nodes;
 mod own_address;
 mod prefault;
 mod requirements;

@@ -103,6 +103,7 @@ pub(super) fn run_node(
     let Some(start) = search.wait_for_start(&mut signals)? else { return Ok(Ending::Stop) };
     let search = (!start.is_final()).then_some(search);
     let Start { mut config, entry, .. } = start;
+    super::older_nodes::refuse_older_nodes(&config, &dir, &entry)?;
     let awaits_founding = matches!(entry, Entry::Founding) && !config.creates_cluster;
     let joined_view = if let Entry::Joining(view) = entry { Some(view) } else { None };
     let mut cpus = config.data_cores.choose_cpus(&available_cpus(), &config.control_cores);

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use coronet_net::client::tls::TlsFileError;
+use coronet_net::client::tls::{TlsFileError, load_mutual_config};
+use rustls::ClientConfig;
 
 use super::DaemonError;
 use super::logins::LoginThread;
@@ -62,6 +63,13 @@ pub(super) fn check_files(config: &Config) -> Result<(), DaemonError> {
     }
     config.security.users.as_deref().map(read_users).transpose()?;
     Ok(())
+}
+
+/// For the questions to other nodes before a start. Fails as that start would.
+pub(super) fn load_client_tls(config: &Config) -> Result<Option<Arc<ClientConfig>>, DaemonError> {
+    check_files(config)?;
+    let files = config.security.tls_files();
+    Ok(files.map(|it| load_mutual_config(&it.ca, &it.cert, &it.key)).transpose()?)
 }
 
 /// Refuses a certificate that would cut this node off from its cluster or its clients.

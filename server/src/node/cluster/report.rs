@@ -134,6 +134,7 @@ impl<E: NodeEnv> Cluster<E> {
             stall.and_then(|stall| check_change(view, stall)),
             state.membership.check_voters(),
             check_secrets(view, state.coordination.links()),
+            check_releases(view, state.coordination.links()),
             voters.describe_pending().map(|text| Concern::new("pending", text)),
         ];
         ClusterReport {
@@ -170,6 +171,15 @@ fn check_secrets(members: &Members, links: &PeerLinks) -> Option<Concern> {
          this node; give all nodes the same"
     );
     Some(Concern::new("settings", text))
+}
+
+fn check_releases(members: &Members, links: &PeerLinks) -> Option<Concern> {
+    let other = &members.iter().find(|member| links.has_older_release(member.id))?.client_address;
+    let text = format!(
+        "{other} runs an older release, and counts as down; stop it, and start it with the \
+         coronetd of the other nodes"
+    );
+    Some(Concern::new("old_release", text))
 }
 
 /// Only a node that fetches data knows whether it is slow or stuck, so the others leave the verdict

@@ -15,6 +15,7 @@ mod inbound;
 mod lanes;
 mod link;
 mod links;
+mod older;
 mod refusal;
 mod removals;
 

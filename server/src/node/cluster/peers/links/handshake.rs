@@ -2,7 +2,9 @@
 
 use std::fmt::Display;
 
-use coronet_peer::{FrameKind, HandshakeError, PeerHandshake, SettingsDigest, peer_version_of};
+use coronet_peer::{
+    FrameKind, HandshakeError, PeerHandshake, SettingsDigest, VERSION_QUESTION, peer_version_of,
+};
 use coronet_ring::gossip::member::Member;
 use coronet_ring::{NodeId, Topology};
 
@@ -103,6 +105,11 @@ impl PeerLinks {
         self.guard.as_ref().is_some_and(|guard| guard.has_other_secret(node))
     }
 
+    /// Whether the node keeps dialing this one with a release that is too old for a link.
+    pub fn has_older_release(&self, node: NodeId) -> bool {
+        self.older.contains(node)
+    }
+
     /// Returns whether this node may dial.
     pub(super) fn tick_guard(&mut self) -> bool {
         if self.find_bar().is_some() {
@@ -135,9 +142,12 @@ impl PeerLinks {
         let peer = self.check_handshake(conn, body);
         let is_member =
             has_topology(&self.handshake) && self.find_bar().is_none() && !self.is_rejected();
-        // A node with an empty directory asks so where it can join.
-        let contact =
-            if body.is_empty() && is_member { self.client_address.as_bytes() } else { &[] };
+        // The questions of a node that is about to start.
+        let answer = match body {
+            [] if is_member => self.client_address.as_bytes(),
+            VERSION_QUESTION => &[self.handshake.min_version, self.handshake.max_version],
+            _ => &[],
+        };
         let Some(link) = self.links.get_mut(&conn) else { return };
         match peer {
             Ok(peer) => {
@@ -155,7 +165,7 @@ impl PeerLinks {
             Err(error) => {
                 link.write_frame(FrameKind::Refused, |into| {
                     error.write(into);
-                    into.extend_from_slice(contact);
+                    into.extend_from_slice(answer);
                 });
                 self.close(conn);
             }
@@ -218,6 +228,7 @@ impl PeerLinks {
         if let Some(guard) = &mut self.guard {
             guard.check_peer(&self.handshake, &peer, digest)?;
         }
+        self.compare_releases(&peer);
         self.handshake.check_peer(&peer)?;
         if let Some(me) = self.removals.find_refusal(self.handshake.node, peer.node) {
             return Err(Refusal::Removed(me));
@@ -238,6 +249,18 @@ impl PeerLinks {
             return Err(Refusal::OldCopy);
         }
         Ok(peer)
+    }
+
+    fn compare_releases(&mut self, peer: &PeerHandshake) {
+        if peer.max_version >= self.handshake.min_version {
+            self.older.remove(peer.node);
+        } else if self.older.record(peer.node, self.last_tick.unwrap_or_default()) {
+            self.events.push_back(LinkEvent::OperatorNotice(format!(
+                "node {} runs an older release; its links are refused, so it counts as down; stop \
+                 it, and start it with the coronetd of this node",
+                peer.node
+            )));
+        }
     }
 
     /// A node is reachable both at `address` and over the link `old`. Either it has moved, or two
@@ -350,7 +373,7 @@ mod tests {
     #[test]
     fn handshakes_have_version_6_and_batches_the_newest_common_one() {
         const VERSION_OFFSET: usize = 8;
-        for (dialing, accepting, common) in [(8, 8, 8), (8, 9, 8), (9, 8, 8)] {
+        for (dialing, accepting, common) in [(10, 10, 10), (10, 11, 10), (11, 10, 10)] {
             let (mut here, mut there) = (new_links(7, 1), new_links(7, 2));
             (here.handshake.max_version, there.handshake.max_version) = (dialing, accepting);
             let (now, conn) = (Nanos(1), ConnId(1));
@@ -382,6 +405,25 @@ mod tests {
         assert_eq!(here.find_links(|link| link.is_closing), [ConnId(1)]);
         let notices = run_handshake(&mut old, &mut here, 3, "a:1");
         assert!(notices[0].contains("upgrade the older node"), "{notices:?}");
+    }
+
+    #[test]
+    fn older_release_is_refused_in_both_directions_and_reported_while_it_dials() {
+        let (mut here, mut old) = (new_links(7, 1), new_links(7, 2));
+        (old.handshake.min_version, old.handshake.max_version) = (8, 9);
+        run_handshake(&mut here, &mut old, 1, "a:2");
+        for (conn, reports) in [(2, 1), (3, 0)] {
+            run_handshake(&mut old, &mut here, conn, &format!("b:{conn}"));
+            let notices = take_notices(&mut here);
+            assert_eq!(notices.iter().filter(|it| it.contains("older release")).count(), reports);
+        }
+        assert!([&here, &old].iter().all(|it| it.inbound.is_empty() && it.outbound.is_empty()));
+        assert!(here.has_older_release(NodeId(2)) && !old.has_older_release(NodeId(1)));
+        run_handshake(&mut new_links(7, 2), &mut here, 4, "a:1");
+        assert!(!here.has_older_release(NodeId(2)), "it is upgraded");
+        run_handshake(&mut old, &mut here, 5, "b:5");
+        here.tick(Nanos(1).after(Duration::from_secs(6)), 0);
+        assert!(!here.has_older_release(NodeId(2)), "it is stopped");
     }
 
     #[test]

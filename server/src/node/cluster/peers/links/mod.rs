@@ -31,6 +31,7 @@ use coronet_ring::rpc::ReplicaError;
 use super::dialing::{Dial, Dialer};
 use super::guard::IdentityGuard;
 use super::link::{LinkDirection, PeerLink, WINDOW_BYTES};
+use super::older::OlderNodes;
 use super::removals::Removals;
 use crate::node::access::Impersonation;
 use crate::node::message::LinkedPeer;
@@ -78,6 +79,7 @@ pub struct PeerLinks {
     events: VecDeque<LinkEvent>,
     last_tick: Option<Nanos>,
     removals: Removals,
+    older: OlderNodes,
     /// Since the last successful handshake, a node has refused this one as a copy.
     is_rejected: bool,
     /// Only the primary lane has one; the other lanes follow its links.
@@ -98,6 +100,7 @@ impl PeerLinks {
             events: VecDeque::new(),
             last_tick: None,
             removals: Removals::default(),
+            older: OlderNodes::default(),
             is_rejected: false,
             guard: None,
             client_address: String::new(),
@@ -273,6 +276,7 @@ impl PeerLinks {
             self.close(conn);
         }
         self.close_stalled_links(now);
+        self.older.tick(now);
         for conn in self.find_links(PeerLink::owes_credit) {
             if let Some(link) = self.links.get_mut(&conn) {
                 link.report_credit();
