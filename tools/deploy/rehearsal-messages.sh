@@ -48,13 +48,13 @@ stage_common_keys() {
     replace_disk 10.0.0.3
     restart_with 10.0.0.3 '1i cluster.initial_nodes = ["10.0.0.3:4721"]'
     "${west[@]}" cluster create
-    await_text 'cluster version: 4' "${west[@]}" status
+    await_text 'cluster version: 5' "${west[@]}" status
     "${west[@]}" put shop/greeting hello
     expect_exit 2 'both clusters have the key' "${home[@]}" region add west 10.0.0.3:4720 --yes
     replace_disk 10.0.0.3
     ssh 10.0.0.3 'systemctl start coronet'
     "${west[@]}" cluster create
-    await_text 'cluster version: 4' "${west[@]}" status
+    await_text 'cluster version: 5' "${west[@]}" status
     "${home[@]}" region add west 10.0.0.3:4720 --yes
     "${west[@]}" region add east 10.0.0.1:4720 --yes
     expect_exit 5 'not all writes of region east' "${west[@]}" restore backups --only default --prefix shop/

@@ -8,19 +8,17 @@ REQUESTS: dict[Request, int] = ALL_REQUESTS | {"redis_get": 1, "redis_write": 1}
 
 
 class MixedWorker(Worker):
-    def __init__(
-        self, number: int, client: AsyncClient, redis: RedisClient | None, shared: Seen, is_weak: bool
-    ) -> None:
-        super().__init__(number, client, REQUESTS if redis else ALL_REQUESTS, shared, is_plain=False)
+    def __init__(self, number: int, client: AsyncClient, redis: RedisClient, shared: Seen, is_weak: bool) -> None:
+        super().__init__(number, client, REQUESTS, shared, is_plain=False)
         self._redis = redis
         # Without a token a write is never repeated. A repetition may leave a sibling that outlasts later writes.
         self._write_options = {"w": "one" if is_weak else "quorum", "quorum_mode": "strict", "token": None}
 
     async def _send(self, op: Operation) -> None:
-        if self._redis and op.request == "redis_get":
+        if op.request == "redis_get":
             reply = await self._redis.send(["GET", op.key])
             op.found = "" if reply.found is None else decode_value(reply.found)
-        elif self._redis and op.request == "redis_write":
+        elif op.request == "redis_write":
             op.value = self._choose_value(op.key in DELETED_KEYS)
             reply = await self._redis.send(["SET", op.key, encode_value(op.value)] if op.value else ["DEL", op.key])
         else:

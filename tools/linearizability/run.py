@@ -121,14 +121,10 @@ async def create_workers(
     nodes: Nodes, stack: AsyncExitStack, args: argparse.Namespace
 ) -> Sequence[Worker | RedisWorker]:
     workload, is_plain = args.workload, args.plain
-    # The previous release, d0825069, orders Redis commands only in a linearizable keyspace.
-    is_redis_ordered = not args.upgrade_from
     redis = [RedisClient([(HOST, nodes.port(node, RESP)) for node in NODES], n) for n in range(2 * len(NODES))]
     if workload == "redis":
         if is_plain:
             await nodes.repeat_command("keyspace", "set", "default", "--w", "available")
-        elif not is_redis_ordered:
-            await nodes.repeat_command("keyspace", "set", "default", "--linearizable")
         names = Names()
         return [RedisWorker(n, client, names) for n, client in enumerate(redis)]
     # Pinned clients go on asking a node that is cut off; the others retry on another node.
@@ -139,10 +135,7 @@ async def create_workers(
         stack.push_async_callback(client.close)
     shared: Seen = {}
     if workload == "mixed":
-        return [
-            MixedWorker(n, client, redis[n] if is_redis_ordered else None, shared, is_plain)
-            for n, client in enumerate(clients)
-        ]
+        return [MixedWorker(n, client, redis[n], shared, is_plain) for n, client in enumerate(clients)]
     if workload == "linearizable":
         if not is_plain:
             await nodes.repeat_command("keyspace", "set", "default", "--linearizable")

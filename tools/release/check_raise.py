@@ -17,7 +17,7 @@ from player import Player
 from sandbox import NODES, Programs, Sandbox, StepError, open_sandbox, wait_until
 from transcript import Step, parse_steps
 
-CLUSTER_VERSION = 3
+CLUSTER_VERSION = 5
 POLL_SECONDS = 0.001
 READING_VERBS = ("await", "await-http", "await-stored", "values", "exit", "lines", "rounds-read")
 # These three are in docs/internals/FORMATS.md and ring/model/src/topology/version.rs.

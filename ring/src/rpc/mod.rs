@@ -1,7 +1,7 @@
 //! What a coordinator can ask a replica ([`Call`]), and what it gets back ([`Reply`]).
 //!
 //! These and their parts are plain data, below the state machines that send them. They travel as they are
-//! between the cores of a node. `coronet_net::peer` has their bytes between
+//! between the cores of a node. `coronet_peer` has their bytes between
 //! nodes.
 
 mod advertisement;
