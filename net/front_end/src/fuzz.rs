@@ -1,12 +1,12 @@
 //! [Fuzz targets](coronet_wire::fuzz) of what HTTP and Redis clients send.
 
+use coronet_wire::Limits;
 use coronet_wire::codec::Request;
 use coronet_wire::fuzz::Entry;
 use coronet_wire::limits::PRE_HELLO_MAX_FRAME_BYTES;
 use coronet_wire::report::ReportKind;
-use coronet_wire::{FrameSource, Limits, ParseOutcome, RequestFrame};
 
-use crate::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
+use crate::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext, RequestQueue};
 
 /// All targets by name; the name is also the corpus directory.
 pub const ENTRIES: &[(&str, Entry)] = &[
@@ -52,14 +52,10 @@ fn check_anonymous_stream(protocol: FrontEndProtocol, bytes: &[u8]) {
         assert!(front_end.is_blocked() || input.len() <= PRE_HELLO_MAX_FRAME_BYTES as usize);
     }
     assert!(front_end.output_len() <= 4096);
-    let frames = front_end.take_frames();
-    let Ok(ParseOutcome::Frame { frame, consumed }) =
-        RequestFrame::parse_from(FrameSource::ThisProcess, &frames, limits.max_frame)
-    else {
-        return assert!(frames.is_empty());
-    };
-    assert_eq!(consumed, frames.len());
-    match Request::decode(&frame, &limits) {
+    let requests = front_end.take_requests();
+    let Some(first) = requests.iter().next() else { return };
+    assert_eq!(requests.len(), 1);
+    match first.unpack(&limits).map(|(request, _)| request) {
         Ok(Request::Hello(hello)) => assert!(hello.credentials.is_some()),
         Ok(Request::Report(ReportKind::Liveness | ReportKind::Readiness)) => {}
         other => panic!("reached the node without a login: {other:?}"),
@@ -73,25 +69,21 @@ fn check_front_end_stream(protocol: FrontEndProtocol, bytes: &[u8]) {
     let translate = |pieces: &[&[u8]]| {
         let mut front_end = FrontEnd::new(protocol, config, [0; 2]);
         let mut input = Vec::new();
-        let mut frames = Vec::new();
+        let mut requests = RequestQueue::default();
         for piece in pieces {
             input.extend_from_slice(piece);
             while let used @ 1.. = front_end.read_requests(&input, context) {
                 input.drain(..used);
             }
-            frames.append(&mut front_end.take_frames());
+            requests.append(&mut front_end.take_requests());
         }
-        frames
+        requests
     };
-    let frames = translate(&[bytes]);
+    let requests = translate(&[bytes]);
     let (front, back) = bytes.split_at(bytes.len() / 2);
-    assert_eq!(frames, translate(&[front, back]));
-    let mut rest = frames.as_slice();
-    while let Ok(ParseOutcome::Frame { frame, consumed }) =
-        RequestFrame::parse_from(FrameSource::ThisProcess, rest, limits.max_frame)
-    {
-        let _ = Request::decode(&frame, &limits);
-        rest = &rest[consumed..];
+    assert_eq!(requests, translate(&[front, back]));
+    for request in requests.iter() {
+        let _ = request.unpack(&limits);
+        assert!(request.content.len() <= limits.max_frame as usize, "no frame could have it");
     }
-    assert!(rest.is_empty(), "the node would close the connection");
 }

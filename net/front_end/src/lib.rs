@@ -1,6 +1,6 @@
 //! Front ends: other protocols for clients, translated to and from the binary one.
 //!
-//! A [`FrontEnd`] belongs to one connection. It turns the client's bytes into request frames, which
+//! A [`FrontEnd`] belongs to one connection. It turns the client's bytes into decoded requests, which
 //! the node executes like those of any client, and the node's reply frames into the client's
 //! protocol. So there is one implementation of reads, writes, limits and errors. It has no sockets,
 //! clocks or randomness.
@@ -14,6 +14,7 @@
 pub mod fuzz;
 mod http;
 mod queue;
+mod request_queue;
 mod resp;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ use coronet_wire::frame::{Quorum, ReplyFrame, RequestHeader};
 use coronet_wire::limits::Limits;
 
 use http::HttpConnection;
+pub use request_queue::{QueuedRequest, RequestQueue};
 pub use resp::errors::describe_error;
 use resp::{NodeState, RespConnection};
 pub use resp::{find_database, is_database, script, view};
@@ -93,7 +95,7 @@ pub struct FrontEndConfig {
 pub struct ReadContext {
     /// Microseconds since the Unix epoch.
     pub now: u64,
-    /// The node applies the writes of a connection to one key in the order of their frames, because
+    /// The node applies the writes of a connection to one key in the order of their arrival, because
     /// no other node takes part.
     pub writes_are_ordered: bool,
 }
@@ -154,10 +156,10 @@ impl TokenSource {
 
 /// Appends the HELLO that changes the user of the connection. All earlier requests must be
 /// complete, because their further steps would run as the new user.
-fn write_login(credentials: Credentials<'_>, request_id: u64, frames: &mut Vec<u8>) {
+fn write_login(credentials: Credentials<'_>, request_id: u64, to_node: &mut RequestQueue) {
     let hello = Hello { credentials: Some(credentials), ..Hello::new(CoreId::ANY, "") };
     let request = Request::Hello(hello);
-    request.encode_without_checksum(&RequestHeader::new(request.op(), request_id), None, frames);
+    to_node.push(&RequestHeader::new(request.op(), request_id), None, &request);
 }
 
 #[derive(Debug)]
@@ -171,7 +173,7 @@ enum Connection {
 pub struct FrontEnd {
     connection: Connection,
     /// Requests that the node has not taken yet.
-    frames: Vec<u8>,
+    to_node: RequestQueue,
     output: Vec<u8>,
     has_partial_request: bool,
     /// The next request waits for the reply to an earlier one.
@@ -188,7 +190,7 @@ impl FrontEnd {
         };
         FrontEnd {
             connection,
-            frames: Vec::new(),
+            to_node: RequestQueue::default(),
             output: Vec::new(),
             has_partial_request: false,
             is_blocked: false,
@@ -250,11 +252,11 @@ impl FrontEnd {
             if rest.is_empty() || self.is_blocked {
                 break;
             }
-            let frames = &mut self.frames;
+            let to_node = &mut self.to_node;
             let output = &mut self.output;
             let consumed = match &mut self.connection {
-                Connection::Http(http) => http.read_request(rest, context, frames, output),
-                Connection::Resp(resp) => resp.read_request(rest, &node, frames, output),
+                Connection::Http(http) => http.read_request(rest, context, to_node, output),
+                Connection::Resp(resp) => resp.read_request(rest, &node, to_node, output),
             };
             match consumed {
                 ReadOutcome::Bytes(len) => at += len,
@@ -329,45 +331,45 @@ impl FrontEnd {
         }
     }
 
-    pub fn has_frames(&self) -> bool {
-        !self.frames.is_empty()
+    pub fn has_requests(&self) -> bool {
+        !self.to_node.is_empty()
     }
 
     /// Bytes of requests that were read, and that the node has not taken yet.
-    pub fn frames_len(&self) -> usize {
+    pub fn count_request_bytes(&self) -> usize {
         match &self.connection {
-            Connection::Http(_) => self.frames.len(),
-            Connection::Resp(resp) => self.frames.len() + resp.queued_bytes(),
+            Connection::Http(_) => self.to_node.count_bytes(),
+            Connection::Resp(resp) => self.to_node.count_bytes() + resp.queued_bytes(),
         }
     }
 
-    /// Takes the translated requests; [`Self::return_frames`] returns those that the node did not
+    /// Takes the translated requests; [`Self::return_requests`] returns those that the node did not
     /// take.
-    pub fn take_frames(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.frames)
+    pub fn take_requests(&mut self) -> RequestQueue {
+        std::mem::take(&mut self.to_node)
     }
 
-    /// Returns `frames` without their first `used` bytes.
-    pub fn return_frames(&mut self, mut frames: Vec<u8>, used: usize) {
-        frames.drain(..used);
-        if frames.is_empty() && frames.capacity() > MAX_IDLE_BUFFER_BYTES {
-            frames = Vec::new();
+    /// Returns `requests` without the first `taken` ones.
+    pub fn return_requests(&mut self, mut requests: RequestQueue, taken: usize) {
+        requests.remove_first(taken);
+        if requests.is_empty() && requests.count_reserved_bytes() > MAX_IDLE_BUFFER_BYTES {
+            requests = RequestQueue::default();
         }
-        frames.append(&mut self.frames);
-        self.frames = frames;
+        requests.append(&mut self.to_node);
+        self.to_node = requests;
     }
 
-    /// Translates whole reply frames and clears them. May add requests, see [`Self::has_frames`].
+    /// Translates whole reply frames and clears them. May add requests, see [`Self::has_requests`].
     /// `now`: microseconds since the Unix epoch.
     pub fn read_replies(&mut self, replies: &mut Vec<u8>, now: u64) {
         self.set_time(now);
         let mut rest = replies.as_slice();
         while let Some((frame, next)) = ReplyFrame::split_own(rest) {
-            let frames = &mut self.frames;
+            let to_node = &mut self.to_node;
             let output = &mut self.output;
             match &mut self.connection {
-                Connection::Http(http) => http.on_reply(&frame, frames, output),
-                Connection::Resp(resp) => resp.on_reply(&frame, now, frames, output),
+                Connection::Http(http) => http.on_reply(&frame, to_node, output),
+                Connection::Resp(resp) => resp.on_reply(&frame, now, to_node, output),
             }
             rest = next;
         }

@@ -26,8 +26,8 @@ pub use coronet_model::options::{Durability, QuorumMode};
 pub use error::{ErrorCode, Status};
 pub use expiry::to_expiry_time;
 pub use frame::{
-    Consistency, FrameError, FrameSource, FrameWriter, ParseOutcome, Quorum, ReplyFlags,
-    ReplyFrame, ReplyHeader, RequestFlags, RequestFrame, RequestHeader,
+    Consistency, FrameError, FrameWriter, ParseOutcome, Quorum, ReplyFlags, ReplyFrame,
+    ReplyHeader, RequestFlags, RequestFrame, RequestHeader,
 };
 pub use limits::Limits;
 pub use op::Op;

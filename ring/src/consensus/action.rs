@@ -8,13 +8,13 @@ use super::batch::Batch;
 use super::draft::{Draft, DraftWrite};
 use super::script::{ScriptCall, ScriptInput, ScriptRunner};
 use super::{Action, Condition, ConditionalWrite};
+use crate::causality::apply::{Author, WriteClass};
 use crate::causality::repetition::Repetition;
 use crate::causality::retired::MAX_UNWORN_ACTORS;
 use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{
     self, AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind, WriteTime,
 };
-use crate::causality::{restore, touch};
 use crate::data_types::conversion::{Conversion, Origin};
 use crate::data_types::numbers::{add_later_increments, has_default_expiry, sum_number};
 use crate::data_types::{
@@ -257,7 +257,8 @@ impl<'a> Subject<'a> {
             Action::Import(record) => self.apply_record(record, self.stamp.to_hlc(), into),
             Action::Script(_) => Err(MutationError::Malformed.into()),
             Action::Put(part) if self.terms().is_restore => {
-                restore::apply(self.stored(), &Change { value: Some(part), ..change }, into)
+                let restore = Change { kind: WriteKind::Restore, value: Some(part), ..change };
+                self.apply_change(restore, into)
             }
             Action::Put(value) => self.apply_change(Change { value: Some(value), ..change }, into),
             Action::Delete => self.apply_change(deletion, into),
@@ -461,28 +462,34 @@ impl<'a> Subject<'a> {
         change: Change<'_>,
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
-        let (last_dot, wall_micros) = (self.stamp.last_dot, self.stamp.clock.wall_micros);
-        let now = self.stamp.to_hlc();
-        let mut seen = change.context.cloned().unwrap_or_else(|| self.object.context());
-        if touch::is_touch(&change) {
-            let if_unchanged = self.stamp.must_reserve;
-            let change = Change { context: Some(&seen), if_unchanged, ..change };
-            return touch::apply(self.stored(), &change, last_dot, wall_micros, into);
+        let (stored, wall_micros) = (self.stored(), self.stamp.clock.wall_micros);
+        let class = WriteClass::of(stored, &change);
+        let find_seen = || change.context.cloned().unwrap_or_else(|| self.object.context());
+        let mut seen;
+        let change = match class {
+            WriteClass::Typed | WriteClass::Restore => change,
+            WriteClass::Touch => {
+                seen = find_seen();
+                Change { context: Some(&seen), if_unchanged: self.stamp.must_reserve, ..change }
+            }
+            WriteClass::Plain => {
+                seen = find_seen();
+                // The client may have read a plain write that has no majority yet.
+                seen.merge(&self.write.context);
+                if seeded(Bug::ClockOrdersConditions)
+                    && self.object.latest_hlc().micros() > wall_micros
+                {
+                    seen = Default::default();
+                }
+                Change { context: Some(&seen), ..change }
+            }
+        };
+        let author =
+            Author { last_dot: self.stamp.last_dot, now: self.stamp.to_hlc(), wall_micros };
+        let applied = class.apply((stored, &change), author, || self.describe_issuer(), into)?;
+        if class == WriteClass::Plain {
+            applied.check_size(&change, into.len(), self.write.max_value_bytes)?;
         }
-        if data_types::is_typed_write(self.stored(), &change) {
-            let (issuer, surroundings) = self.describe_issuer();
-            return data_types::apply_in(self.stored(), &change, issuer, surroundings, into);
-        }
-        if seeded(Bug::ClockOrdersConditions) && self.object.latest_hlc().micros() > wall_micros {
-            seen = Default::default();
-        } else {
-            // The client may have read a plain write that has no majority yet.
-            seen.merge(&self.write.context);
-        }
-        let change = Change { context: Some(&seen), ..change };
-        let time = WriteTime::new(now, wall_micros);
-        let applied = update::apply_at(self.stored(), &change, last_dot, time, into)?;
-        applied.check_size(&change, into.len(), self.write.max_value_bytes)?;
         Ok(applied)
     }
 }

@@ -261,6 +261,8 @@ impl Trial<'_> {
             hlc: applied.hlc,
             context: applied.context.limit_dots(applied.dot.unwrap_or(self.stamp.last_dot)),
             result: applied.result,
+            has_siblings: applied.siblings > 1,
+            is_retry: applied.is_retry,
             script_reply,
         });
         Verdict {
@@ -272,13 +274,7 @@ impl Trial<'_> {
 }
 
 impl Verdict {
-    /// The outcome has the encoded verdict in place of its object or context.
     pub(super) fn into_outcome(self, acks: AckSummary) -> RequestOutcome {
-        match &self.written {
-            None => RequestOutcome::Read { object: Some(self.encode()), acks },
-            Some(Written { hlc, .. }) => {
-                RequestOutcome::Written { context: self.encode(), hlc: *hlc, siblings: 1, acks }
-            }
-        }
+        RequestOutcome::Decided { verdict: Box::new(self), acks }
     }
 }

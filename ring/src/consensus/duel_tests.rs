@@ -109,7 +109,11 @@ fn run_duel(seed: u64) -> usize {
                     let at = (now + DELAY + draw() % DELAY, draw());
                     events.insert(at, (id, *newest, Event::Request(to, request)));
                 }
-                Effect::Reply(RequestOutcome::Written { .. }) => written += 1,
+                Effect::Reply(RequestOutcome::Decided { verdict, .. })
+                    if verdict.written.is_some() =>
+                {
+                    written += 1
+                }
                 _ => {}
             }
         }

@@ -51,7 +51,14 @@ pub(super) fn decide_group<'a>(
     let verdicts = results.into_iter().map(|(hlc, result)| {
         // The client gets the result in place of a context.
         let context = CausalContext::default();
-        let written = Written { hlc, context, result: Some(result), script_reply: Vec::new() };
+        let written = Written {
+            hlc,
+            context,
+            result: Some(result),
+            has_siblings: false,
+            is_retry: false,
+            script_reply: Vec::new(),
+        };
         Verdict { written: Some(written), found: None, tested_at: stamp.clock.wall_micros / 1000 }
     });
     Some(Group { verdicts: verdicts.collect(), object })

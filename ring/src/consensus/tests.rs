@@ -228,7 +228,9 @@ fn list_effects_of_set(inputs: &[(u128, Reply)]) -> Vec<String> {
             Effect::Send { to, request } => {
                 format!("{} {}", to_step(request).name(), to.0)
             }
-            Effect::Reply(RequestOutcome::Written { .. }) => "written".to_owned(),
+            Effect::Reply(RequestOutcome::Decided { verdict, .. }) if verdict.written.is_some() => {
+                "written".to_owned()
+            }
             Effect::Done => "done".to_owned(),
             other => panic!("{other:?}"),
         };
@@ -266,7 +268,11 @@ fn write_that_a_later_round_finds_applied_counts_only_the_replicas_that_have_it(
             proposer.on_response(NodeId(from), Some(promise), world, effects);
         }
         let acks = effects.iter().find_map(|effect| match effect {
-            Effect::Reply(RequestOutcome::Written { acks, .. }) => Some(acks.acknowledgments),
+            Effect::Reply(RequestOutcome::Decided { verdict, acks })
+                if verdict.written.is_some() =>
+            {
+                Some(acks.acknowledgments)
+            }
             _ => None,
         });
         assert_eq!(acks, Some(2), "{effects:?}");
@@ -378,7 +384,7 @@ fn outbid_shortcut_is_forwarded_only_if_its_proposal_is_buried() {
             proposer.on_response(leader, Some(read), world, effects);
             proposer.tick(world, effects);
             assert_eq!(
-                matches!(effects[0], Effect::Reply(RequestOutcome::Written { .. })),
+                matches!(&effects[0], Effect::Reply(RequestOutcome::Decided { verdict, .. }) if verdict.written.is_some()),
                 is_completed
             );
             assert_eq!(find_forward(effects), (!is_completed).then_some((leader, true)));

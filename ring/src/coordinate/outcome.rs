@@ -3,16 +3,16 @@
 use crate::causality::hlc::Hlc;
 use crate::feed::position::FeedPosition;
 use crate::quorum::AckSummary;
-use crate::rpc::CoordinationError;
 use crate::rpc::feed_log::LogEntry;
+use crate::rpc::operation::Verdict;
+use crate::rpc::{CoordinationError, WriteResult};
 
 /// The reply to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestOutcome {
     /// W nodes stored the write.
     Written {
-        /// The client's next context, encoded.
-        context: Vec<u8>,
+        result: WriteResult,
         hlc: Hlc,
         /// Above 1 if concurrent writes remain.
         siblings: u16,
@@ -24,9 +24,27 @@ pub enum RequestOutcome {
         object: Option<Vec<u8>>,
         acks: AckSummary,
     },
+    /// A proposer has decided an ordered request.
+    Decided {
+        verdict: Box<Verdict>,
+        acks: AckSummary,
+    },
     Page(Page),
     Changes(Box<FeedPage>),
     Failed(CoordinationError),
+}
+
+impl RequestOutcome {
+    /// The object of a request that has written nothing, and so may still be refused.
+    pub fn find_read_object(&self) -> Option<&[u8]> {
+        match self {
+            RequestOutcome::Read { object, .. } => object.as_deref(),
+            RequestOutcome::Decided { verdict, .. } if verdict.written.is_none() => {
+                verdict.found.as_deref()
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Where a listing continues.

@@ -200,6 +200,10 @@ pub struct Written {
     pub context: CausalContext,
     /// The number that a mutation returns.
     pub result: Option<i64>,
+    /// Concurrent writes remain beside this one.
+    pub has_siblings: bool,
+    /// An earlier attempt had applied the write.
+    pub is_retry: bool,
     /// What a script returns, encoded for its client. Empty for other writes.
     pub script_reply: Vec<u8>,
 }
@@ -223,6 +227,7 @@ impl Verdict {
             write_u64(written.hlc.0, &mut bytes);
             write_context(&written.context, &mut bytes);
             write_optional(written.result.map(i64::cast_unsigned), &mut bytes);
+            bytes.extend([written.has_siblings, written.is_retry].map(u8::from));
             bytes.extend_from_slice(&written.script_reply);
         }
         bytes
@@ -239,6 +244,8 @@ impl Verdict {
             hlc: Hlc(reader.u64()?),
             context: read_context(reader)?,
             result: read_optional(reader)?.map(u64::cast_signed),
+            has_siblings: reader.u8()? != 0,
+            is_retry: reader.u8()? != 0,
             script_reply: reader.rest().to_vec(),
         };
         Some(Verdict { written: Some(written), found, tested_at })

@@ -93,7 +93,16 @@ impl WriteResult {
     }
 
     /// As the client gets it, which knows whether it has sent a mutation.
-    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+    pub fn into_bytes(self) -> Vec<u8> {
+        if let WriteResult::Context(context) = self {
+            return context;
+        }
+        let mut bytes = Vec::new();
+        self.write(&mut bytes);
+        bytes
+    }
+
+    fn write(&self, into: &mut Vec<u8>) {
         let number = match *self {
             WriteResult::Context(ref context) => return into.extend_from_slice(context),
             WriteResult::Number(number) => number,

@@ -2,7 +2,7 @@
 
 use coronet_ring::coordinate::outcome::{ListPosition, Page, RequestOutcome};
 use coronet_ring::quorum::{QuorumMode, QuorumSize};
-use coronet_ring::rpc::CoordinationError;
+use coronet_ring::rpc::{CoordinationError, WriteResult};
 use proptest::prelude::*;
 
 use crate::coordinate::world::{World, build_put_request};
@@ -19,7 +19,9 @@ fn build_filled_world() -> (World, Vec<Vec<u8>>) {
     for n in 0..50 {
         world.set_down(n % 3 + 1, true, true);
         let put = build_put_request(b"v", QuorumSize::Quorum, QuorumMode::Strict);
-        let RequestOutcome::Written { context, .. } = world.put(&format_key(n), put) else {
+        let RequestOutcome::Written { result: WriteResult::Context(context), .. } =
+            world.put(&format_key(n), put)
+        else {
             panic!()
         };
         world.set_down(n % 3 + 1, false, false);

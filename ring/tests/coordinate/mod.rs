@@ -13,7 +13,7 @@ mod world;
 
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::quorum::{QuorumMode, QuorumSize};
-use coronet_ring::rpc::{CoordinationError, ReplicaError};
+use coronet_ring::rpc::{CoordinationError, ReplicaError, WriteResult};
 use proptest::prelude::*;
 use world::{NetworkConditions, World, build_get_request, build_put_request, decode_values};
 
@@ -245,7 +245,7 @@ fn retried_write_has_one_value() {
 #[test]
 fn delete_at_quorum_is_not_undone_by_a_stale_replica() {
     let mut world = World::new(3, 0, 1);
-    let RequestOutcome::Written { context, .. } =
+    let RequestOutcome::Written { result: WriteResult::Context(context), .. } =
         world.put(KEY, build_put_request(b"v", QuorumSize::All, QuorumMode::Strict))
     else {
         panic!()

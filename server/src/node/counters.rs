@@ -114,6 +114,15 @@ counters! {
     bytes_sent,
 }
 
+impl Counters {
+    /// For each write of a client, on whichever way it was applied.
+    #[inline]
+    pub(crate) fn count_applied_write(&self, is_retry: bool, has_siblings: bool) {
+        add(&self.retries_deduplicated, is_retry.into());
+        add(&self.siblings_left, has_siblings.into());
+    }
+}
+
 pub(crate) fn add(counter: &Cell<u64>, amount: u64) {
     counter.set(counter.get().wrapping_add(amount));
 }

@@ -49,7 +49,7 @@ pub use message::{
     AdminCommand, AdminResult, AdminTask, ClientReply, CollectionTask, ConnId, ControlMessage,
     CoordinatedRequest, CopiedPage, CoreDone, CoreMessage, DefinitionResult, HintDelivery,
     IngestionResult, KeyReads, KeyspaceCommand, Loss, Operation, PartitionHint, PendingReply,
-    RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
+    RepairCommand, ReplyAddress, ShardRequest,
 };
 use monitor::CpuSample;
 pub use monitor::{CoreCondition, CoreReport};

@@ -20,8 +20,6 @@ pub struct Route {
     pub(crate) protocol: Protocol,
     pub(crate) order: Order,
     pub(crate) is_explained: bool,
-    /// The first replica of the key is to issue the write, so that it does not collide.
-    pub(crate) is_for_first_replica: bool,
     /// The client has not sent the request before.
     pub(crate) is_first_attempt: bool,
 }

@@ -12,6 +12,7 @@ use super::preconditions::Preconditions;
 use super::refusal::Refusal;
 use super::request::{Action, Call};
 use super::response::{self, ResponseOptions};
+use crate::RequestQueue;
 
 /// What the response to a request with preconditions depends on.
 #[derive(Debug, Clone)]
@@ -73,11 +74,15 @@ impl Conditional {
     }
 
     /// Appends the request that must follow this reply, if any. Returns whether it did.
-    pub(super) fn follow_refusal(&mut self, reply: &ReplyFrame<'_>, frames: &mut Vec<u8>) -> bool {
-        self.touch_plain_value(reply, frames) || self.read_after_refusal(reply, frames)
+    pub(super) fn follow_refusal(
+        &mut self,
+        reply: &ReplyFrame<'_>,
+        to_node: &mut RequestQueue,
+    ) -> bool {
+        self.touch_plain_value(reply, to_node) || self.read_after_refusal(reply, to_node)
     }
 
-    fn touch_plain_value(&mut self, reply: &ReplyFrame<'_>, frames: &mut Vec<u8>) -> bool {
+    fn touch_plain_value(&mut self, reply: &ReplyFrame<'_>, to_node: &mut RequestQueue) -> bool {
         let Conditional::Touch { header, token, key } = self else { return false };
         if reply.header.status != Status::Error(ErrorCode::WrongType) || header.expiry.is_none() {
             return false;
@@ -86,13 +91,13 @@ impl Conditional {
         let header = RequestHeader { op: Op::Put, flags, ..*header };
         let value = &ConditionalWrite::new(Condition::Present, consensus::Action::Touch).encode();
         let request = Request::Put(PutBody { key, context: &[], value });
-        request.encode_without_checksum(&header, token.as_ref(), frames);
+        to_node.push(&header, token.as_ref(), &request);
         *self = Conditional::TouchRound;
         true
     }
 
     /// Reads if the tag of a write is none of its key, or if its condition has failed in an earlier attempt.
-    fn read_after_refusal(&mut self, reply: &ReplyFrame<'_>, frames: &mut Vec<u8>) -> bool {
+    fn read_after_refusal(&mut self, reply: &ReplyFrame<'_>, to_node: &mut RequestQueue) -> bool {
         let Conditional::Write { header, key, .. } = self else { return false };
         if !matches!(reply.header.status, Status::Error(ErrorCode::BadContext | ErrorCode::Changed))
         {
@@ -105,7 +110,7 @@ impl Conditional {
             expiry: None,
             ..*header
         };
-        Request::Get { key }.encode_without_checksum(&header, None, frames);
+        to_node.push(&header, None, &Request::Get { key });
         *self = Conditional::Failed;
         true
     }

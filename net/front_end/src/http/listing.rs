@@ -6,6 +6,7 @@ use coronet_wire::RequestHeader;
 use coronet_wire::codec::{ListBody, ListPage, Request};
 
 use super::response::{JSON_CONTENT_TYPE, ResponseOptions, ResponseWriter, write_bytes};
+use crate::RequestQueue;
 use crate::text::encode_opaque;
 
 /// A listing stops collecting pages at this size and returns a cursor.
@@ -30,7 +31,12 @@ impl Listing {
     }
 
     /// Appends the request for the next page, if the response has room for one. Returns whether it did.
-    pub(super) fn add_page(&mut self, page: &ListPage<'_>, id: u64, frames: &mut Vec<u8>) -> bool {
+    pub(super) fn add_page(
+        &mut self,
+        page: &ListPage<'_>,
+        id: u64,
+        to_node: &mut RequestQueue,
+    ) -> bool {
         for entry in page.entries() {
             self.keys.extend_from_slice(if self.keys.is_empty() { b"{" } else { b",{" });
             write_bytes(&mut self.keys, "key", entry.key);
@@ -46,7 +52,7 @@ impl Listing {
         }
         let header = RequestHeader { request_id: id, ..self.header };
         let next = ListBody { page_limit: *remaining, credit: 1, prefix, cursor };
-        Request::List(next).encode_without_checksum(&header, None, frames);
+        to_node.push(&header, None, &Request::List(next));
         true
     }
 

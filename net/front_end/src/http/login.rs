@@ -8,6 +8,7 @@ use super::BASE64;
 use super::framing::{Field, Framing, Head, MessageLimits};
 use super::refusal::Refusal;
 use super::request::split_target;
+use crate::RequestQueue;
 use crate::write_login;
 
 const ANONYMOUS_LIMITS: MessageLimits =
@@ -75,7 +76,7 @@ impl HttpLogin {
         &mut self,
         value: &str,
         request_id: u64,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
     ) -> Result<(), Refusal> {
         let (scheme, encoded) = value.split_once(' ').ok_or_else(refuse_login)?;
         if !scheme.eq_ignore_ascii_case("basic") {
@@ -84,7 +85,7 @@ impl HttpLogin {
         let decoded = BASE64.decode(encoded.trim_start()).map_err(|_| refuse_login())?;
         let colon = decoded.iter().position(|byte| *byte == b':').ok_or_else(refuse_login)?;
         let credentials = Credentials::new(&decoded[..colon], &decoded[colon + 1..]);
-        write_login(credentials.map_err(|_| refuse_login())?, request_id, frames);
+        write_login(credentials.map_err(|_| refuse_login())?, request_id, to_node);
         self.authorization = Some(value.to_owned());
         Ok(())
     }

@@ -35,6 +35,7 @@ use coronet_wire::{ErrorCode, Limits, Op, ReplyFrame, RequestHeader, Status};
 
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
 use super::{ReadContext, ReadOutcome, TokenSource};
+use crate::RequestQueue;
 use conditional::Conditional;
 use date::DateHeader;
 use framing::{Field, Framing, FramingOutcome, Message, MessageLimits};
@@ -163,7 +164,7 @@ impl HttpConnection {
         &mut self,
         input: &[u8],
         context: ReadContext,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) -> ReadOutcome {
         if self.is_closed {
@@ -176,7 +177,7 @@ impl HttpConnection {
             return ReadOutcome::Bytes(used);
         }
         if self.login.is_some()
-            && let Some(consumed) = self.check_login(input, frames, output)
+            && let Some(consumed) = self.check_login(input, to_node, output)
         {
             return consumed;
         }
@@ -184,17 +185,18 @@ impl HttpConnection {
             && self.framing.is_between_requests()
             && let Some((call, len)) = self.last_get.match_request(input, &self.limits)
         {
-            let is_started = self.start_request(&call, ResponseOptions::default(), context, frames);
+            let is_started =
+                self.start_request(&call, ResponseOptions::default(), context, to_node);
             return if is_started { ReadOutcome::Bytes(len) } else { ReadOutcome::Blocked };
         }
-        self.parse_request(input, context, frames, output)
+        self.parse_request(input, context, to_node, output)
     }
 
     fn parse_request(
         &mut self,
         input: &[u8],
         context: ReadContext,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) -> ReadOutcome {
         let mut message = match self.framing.parse(input, self.message_limits) {
@@ -226,7 +228,7 @@ impl HttpConnection {
             ..ResponseOptions::default()
         };
         match monitoring::decode_resource(&message.head) {
-            Ok(None) => match self.start_message(input, &message, options, context, frames) {
+            Ok(None) => match self.start_message(input, &message, options, context, to_node) {
                 Ok(true) => {}
                 Ok(false) => return ReadOutcome::Blocked,
                 Err(refusal) => self.refuse_request(&refusal, options, output),
@@ -242,7 +244,7 @@ impl HttpConnection {
             Ok(Some(Resource::Report(kind))) => {
                 let exchange = Exchange { options, report: Some(kind), ..Exchange::default() };
                 let header = RequestHeader::new(Op::Report, self.queue.push(exchange));
-                Request::Report(kind).encode_without_checksum(&header, None, frames);
+                to_node.push(&header, None, &Request::Report(kind));
             }
             Err(refusal) => self.refuse_request(&refusal, options, output),
         }
@@ -257,30 +259,30 @@ impl HttpConnection {
         message: &Message<'_>,
         options: ResponseOptions<'static>,
         context: ReadContext,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
     ) -> Result<bool, Refusal> {
         let mut call = request::decode(message, &self.limits, context.now)?;
         self.keyspaces.record_target(call.header.keyspace, message.head.target);
         let Some(headers) = &message.head.conditions else {
             self.last_get.record_request(input, message, &call);
-            return Ok(self.start_request(&call, options, context, frames));
+            return Ok(self.start_request(&call, options, context, to_node));
         };
         let conditional = Conditional::convert_call(&mut call, headers.decode()?)?;
         let id = self.queue.next_id();
-        let is_started = self.start_request(&call, options, context, frames);
+        let is_started = self.start_request(&call, options, context, to_node);
         if let Some(exchange) = self.queue.get_mut(id).filter(|_| conditional.is_some()) {
             exchange.conditional = conditional;
         }
         Ok(is_started)
     }
 
-    /// Appends the frame of a request; false if it must wait for another one with the same key.
+    /// Appends a request; false if it must wait for another one with the same key.
     fn start_request(
         &mut self,
         call: &Call<'_>,
         options: ResponseOptions<'static>,
         context: ReadContext,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
     ) -> bool {
         let key_use = call.key_use();
         if key_use.is_some_and(|(hash, key_use)| {
@@ -304,7 +306,7 @@ impl HttpConnection {
             }
             Action::Watch(_) if !self.queue.is_empty() => return false,
             Action::Watch(query) => {
-                self.stream = Some(Box::new(EventStream::start(call.header, query, frames)));
+                self.stream = Some(Box::new(EventStream::start(call.header, query, to_node)));
                 self.is_closed = true;
                 return true;
             }
@@ -329,7 +331,7 @@ impl HttpConnection {
             exchange.conditional = Some(Box::new(Conditional::Touch { header, token, key }));
         }
         self.queue.push(exchange);
-        call.to_request().encode_without_checksum(&header, token.as_ref(), frames);
+        to_node.push(&header, token.as_ref(), &call.to_request());
         true
     }
 
@@ -337,7 +339,7 @@ impl HttpConnection {
     fn check_login(
         &mut self,
         input: &[u8],
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) -> Option<ReadOutcome> {
         let login = self.login.as_mut()?;
@@ -349,7 +351,7 @@ impl HttpConnection {
             }
             Ok(Admission::Incomplete) => return Some(ReadOutcome::Incomplete),
             Ok(Admission::Login(_)) if !self.queue.is_empty() => return Some(ReadOutcome::Blocked),
-            Ok(Admission::Login(value)) => login.start_login(value, self.queue.next_id(), frames),
+            Ok(Admission::Login(value)) => login.start_login(value, self.queue.next_id(), to_node),
             Err(refusal) => Err(refusal),
         };
         let options = ResponseOptions {
@@ -377,19 +379,19 @@ impl HttpConnection {
         self.is_closed |= refusal.is_fatal;
     }
 
-    /// Encodes a reply. A listing that needs more pages appends its next request to `frames`.
+    /// Encodes a reply. A listing that needs more pages appends its next request to `to_node`.
     pub(super) fn on_reply(
         &mut self,
         reply: &ReplyFrame<'_>,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) {
         if reply.header.status == Status::Error(ErrorCode::UnknownKeyspace)
             && let Some(body) = self.name_unknown_keyspace(reply)
         {
-            return self.translate_reply(&ReplyFrame { body: &body, ..*reply }, frames, output);
+            return self.translate_reply(&ReplyFrame { body: &body, ..*reply }, to_node, output);
         }
-        self.translate_reply(reply, frames, output);
+        self.translate_reply(reply, to_node, output);
     }
 
     #[cold]
@@ -405,13 +407,13 @@ impl HttpConnection {
     fn translate_reply(
         &mut self,
         reply: &ReplyFrame<'_>,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) {
         let date = &self.date;
         if let Some(stream) = &mut self.stream {
             if stream.write_events(reply, date, output) && !self.is_next_request_last {
-                stream.request_page(frames);
+                stream.request_page(to_node);
             }
             return;
         }
@@ -428,13 +430,13 @@ impl HttpConnection {
             exchange.explanation = reply.body.to_vec();
             return;
         }
-        if exchange.conditional.as_mut().is_some_and(|it| it.follow_refusal(reply, frames)) {
+        if exchange.conditional.as_mut().is_some_and(|it| it.follow_refusal(reply, to_node)) {
             return;
         }
         let is_ok = reply.header.status == Status::Ok;
         if let Some(listing) = exchange.listing.as_mut().filter(|_| is_ok) {
             match ListPage::decode(reply.body) {
-                Ok(page) if listing.add_page(&page, id, frames) => return,
+                Ok(page) if listing.add_page(&page, id, to_node) => return,
                 Ok(_) => {}
                 Err(_) => exchange.listing = None,
             }

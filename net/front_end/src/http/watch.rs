@@ -19,6 +19,7 @@ use super::request::{Action, Call, decode_key};
 use super::response::{
     ResponseOptions, write_bytes, write_error_body, write_response, write_value,
 };
+use crate::RequestQueue;
 use crate::text::{decode_opaque, write_opaque};
 
 /// Without `X-Accel-Buffering`, nginx holds events back until its buffer is full.
@@ -95,10 +96,14 @@ pub(super) struct EventStream {
 }
 
 impl EventStream {
-    pub(super) fn start(header: RequestHeader, query: &WatchQuery, frames: &mut Vec<u8>) -> Self {
+    pub(super) fn start(
+        header: RequestHeader,
+        query: &WatchQuery,
+        to_node: &mut RequestQueue,
+    ) -> Self {
         let repeats = RepeatFilter::default();
         let stream = EventStream { header, query: query.clone(), repeats, has_head: false };
-        stream.request_page(frames);
+        stream.request_page(to_node);
         stream
     }
 
@@ -106,8 +111,8 @@ impl EventStream {
         self.header.keyspace
     }
 
-    pub(super) fn request_page(&self, frames: &mut Vec<u8>) {
-        self.query.to_request().encode_without_checksum(&self.header, None, frames);
+    pub(super) fn request_page(&self, to_node: &mut RequestQueue) {
+        to_node.push(&self.header, None, &self.query.to_request());
     }
 
     /// Encodes the reply to a WATCH. Returns whether the stream continues.

@@ -11,6 +11,7 @@ use coronet_wire::{ErrorCode, Mutation, MutationOp, ReplyFrame, Status};
 use super::atomic::{AtomicWrite, WriteReply};
 use super::reply::Encoder;
 use super::requests::{Requests, WriteOptions};
+use crate::RequestQueue;
 use crate::queue::KeyUse;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -76,8 +77,8 @@ impl MutateTask {
 pub(super) struct BatchQueue {
     /// The command whose batch was sent.
     active: Option<u64>,
-    /// Commands, each with its frame.
-    waiting: VecDeque<(u64, Vec<u8>)>,
+    /// Commands, each with its request.
+    waiting: VecDeque<(u64, RequestQueue)>,
 }
 
 impl BatchQueue {
@@ -85,22 +86,22 @@ impl BatchQueue {
         self.active.is_none()
     }
 
-    pub(super) fn measure_frames(&self) -> usize {
-        self.waiting.iter().map(|(_, frame)| frame.len()).sum()
+    pub(super) fn count_request_bytes(&self) -> usize {
+        self.waiting.iter().map(|(_, request)| request.count_bytes()).sum()
     }
 
-    /// The command's batch is the end of `frames`, from `start`. Takes it back if it has to wait.
-    pub(super) fn add_command(&mut self, command: u64, frames: &mut Vec<u8>, start: usize) {
+    /// The command's batch is the end of `to_node`, from `start`. Takes it back if it has to wait.
+    pub(super) fn add_command(&mut self, command: u64, to_node: &mut RequestQueue, start: usize) {
         match self.active {
-            Some(_) => self.waiting.push_back((command, frames.split_off(start))),
+            Some(_) => self.waiting.push_back((command, to_node.split_off(start))),
             None => self.active = Some(command),
         }
     }
 
-    pub(super) fn finish_command(&mut self, command: u64, frames: &mut Vec<u8>) {
+    pub(super) fn finish_command(&mut self, command: u64, to_node: &mut RequestQueue) {
         if self.active == Some(command) {
-            self.active = self.waiting.pop_front().map(|(next, frame)| {
-                frames.extend(frame);
+            self.active = self.waiting.pop_front().map(|(next, mut request)| {
+                to_node.append(&mut request);
                 next
             });
         }

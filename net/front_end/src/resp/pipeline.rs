@@ -74,8 +74,8 @@ impl Pipeline {
         self.queue.held_bytes() + self.collected_bytes
     }
 
-    pub fn measure_frames(&self) -> usize {
-        self.batches.measure_frames()
+    pub fn count_request_bytes(&self) -> usize {
+        self.batches.count_request_bytes()
     }
 
     pub fn count_command(&mut self) {
@@ -160,7 +160,7 @@ impl Pipeline {
                 _ => self.counts.hits += 1,
             }
         }
-        let (start, now) = (requests.frames.len(), requests.now);
+        let (start, now) = (requests.to_node.len(), requests.now);
         let is_mutation = matches!(pending.task, Task::Mutate(_));
         requests.is_explained = pending.explanations.is_some();
         requests.keyspace = pending.keyspace;
@@ -169,7 +169,7 @@ impl Pipeline {
         let after = if is_done { 0 } else { pending.task.collected_bytes() };
         self.collected_bytes = self.collected_bytes + after - before;
         if is_mutation && matches!(pending.task, Task::Batch(_)) {
-            self.batches.add_command(entry, requests.frames, start);
+            self.batches.add_command(entry, requests.to_node, start);
         }
         if let Task::Watch(key) = &pending.task {
             session.watch.record_read(pending.keyspace, key, reply);
@@ -177,7 +177,7 @@ impl Pipeline {
         let mut run = session.transaction.as_mut().and_then(|it| it.find_awaiting_run());
         run.iter_mut().for_each(|run| run.record_frame(reply));
         if is_done {
-            self.batches.finish_command(entry, requests.frames);
+            self.batches.finish_command(entry, requests.to_node);
             self.has_barrier = false;
             pending.key_hashes.iter().for_each(|hash| self.keys.remove(*hash));
             self.queue.finish(

@@ -1,20 +1,19 @@
-//! Encodes the binary-protocol requests of Redis commands.
+//! Builds the requests of Redis commands.
 
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 use coronet_ring::{Expiry, KeyspaceId};
 use coronet_wire::codec::{DeleteBody, PutBody, Request, SelectiveGet};
-use coronet_wire::{
-    FrameSource, Op, ParseOutcome, Quorum, RequestFlags, RequestFrame, RequestHeader,
-};
+use coronet_wire::{Op, Quorum, RequestFlags, RequestHeader};
 
 use super::MAX_COMMAND_REQUESTS;
 use super::command::Timeout;
+use crate::RequestQueue;
 use crate::TokenSource;
 
-/// Appends requests to the frames for the node.
+/// Appends requests to those for the node.
 #[derive(Debug)]
 pub(super) struct Requests<'a> {
-    pub(super) frames: &'a mut Vec<u8>,
+    pub(super) to_node: &'a mut RequestQueue,
     pub(super) tokens: &'a mut TokenSource,
     /// Microseconds since the Unix epoch.
     pub(super) now: u64,
@@ -29,14 +28,14 @@ impl Requests<'_> {
     }
 
     pub(super) fn send_request(&mut self, id: u64, request: &Request<'_>) {
-        request.encode_without_checksum(&self.build_header(request.op(), id), None, self.frames);
+        self.to_node.push(&self.build_header(request.op(), id), None, request);
     }
 
     /// Reads the siblings that the keyspace's policy makes visible.
     pub(super) fn send_get(&mut self, id: u64, key: &[u8], r: Quorum) {
         let request = Request::Get { key };
         let header = RequestHeader { r, ..self.build_header(request.op(), id) };
-        request.encode_without_checksum(&header, None, self.frames);
+        self.to_node.push(&header, None, &request);
     }
 
     /// Reads each key with the id of its position, except for the empty one.
@@ -50,42 +49,31 @@ impl Requests<'_> {
     /// Returns their number.
     #[cold]
     pub(super) fn withdraw_requests(&mut self, id: u64) -> usize {
-        let all = std::mem::take(self.frames);
-        let (mut rest, mut count) = (all.as_slice(), 0);
-        while let Ok(ParseOutcome::Frame { frame, consumed }) =
-            RequestFrame::parse_from(FrameSource::ThisProcess, rest, u32::MAX)
-        {
-            match frame.header.request_id / MAX_COMMAND_REQUESTS == id / MAX_COMMAND_REQUESTS {
-                true => count += 1,
-                false => self.frames.extend_from_slice(&rest[..consumed]),
-            }
-            rest = &rest[consumed..];
-        }
-        self.frames.extend_from_slice(rest);
-        count
+        let before = self.to_node.len();
+        self.to_node.retain(|it| it.request_id / MAX_COMMAND_REQUESTS != id / MAX_COMMAND_REQUESTS);
+        before - self.to_node.len()
     }
 
     /// Reads at least the selected members or fields; with an empty selection, all.
     pub(super) fn send_selective_get(&mut self, id: u64, key: &[u8], selection: &[u8]) {
-        let (header, get) = (&self.build_header(Op::Get, id), SelectiveGet { key, selection });
-        if get.has_valid_size() {
-            get.start_frame(header, self.frames).finish_without_checksum();
-        } else {
-            Request::Get { key: get.key }.encode_without_checksum(header, None, self.frames);
-        }
+        let mut header = self.build_header(Op::Get, id);
+        let is_selective = SelectiveGet { key, selection }.has_valid_size();
+        header.flags.set(RequestFlags::SELECTION, is_selective);
+        let selection = if is_selective { selection } else { &[] };
+        self.to_node.push_with_selection(&header, None, (&Request::Get { key }, selection));
     }
 
     /// Reads a key, and waits until enough replicas have the result.
     pub(super) fn send_monotonic_get(&mut self, id: u64, key: &[u8]) {
         let mut header = self.build_header(Op::Get, id);
         header.consistency.monotonic = true;
-        Request::Get { key }.encode_without_checksum(&header, None, self.frames);
+        self.to_node.push(&header, None, &Request::Get { key });
     }
 
     pub(super) fn send_linearizable_get(&mut self, id: u64, key: &[u8]) {
         let mut header = self.build_header(Op::Get, id);
         header.flags.set(RequestFlags::LINEARIZABLE, true);
-        Request::Get { key }.encode_without_checksum(&header, None, self.frames);
+        self.to_node.push(&header, None, &Request::Get { key });
     }
 
     /// The value is an encoded conditional write. With the default as `w`, a majority is enough.
@@ -101,7 +89,7 @@ impl Requests<'_> {
         self.set_expiry(&mut header, expiry);
         header.first_attempt = Some(self.now);
         let request = Request::Put(put);
-        request.encode_without_checksum(&header, Some(&self.tokens.next()), self.frames);
+        self.to_node.push(&header, Some(&self.tokens.next()), &request);
     }
 
     pub(super) fn send_delete_if(&mut self, id: u64, key: &[u8], when: Condition<'_>, w: Quorum) {
@@ -131,7 +119,7 @@ impl Requests<'_> {
         header.first_attempt = Some(self.now);
         header.flags.set(RequestFlags::TOUCH, options.is_touch);
         header.flags.set(RequestFlags::IF_UNCHANGED, options.must_reserve);
-        request.encode_without_checksum(&header, Some(&self.tokens.next()), self.frames);
+        self.to_node.push(&header, Some(&self.tokens.next()), request);
     }
 
     #[inline]

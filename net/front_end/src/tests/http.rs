@@ -7,12 +7,13 @@ use coronet_wire::codec::{
     ErrorReply, GetReplyWriter, ListBody, ListEntry, ListPageWriter, PutBody, PutReply, Request,
 };
 use coronet_wire::{
-    Durability, ErrorCode, FrameSource, Limits, Op, ParseOutcome, Quorum, QuorumMode, ReplyHeader,
-    RequestFlags, RequestFrame, RequestHeader, Status,
+    Durability, ErrorCode, Limits, Op, ParseOutcome, Quorum, QuorumMode, ReplyHeader, RequestFlags,
+    RequestFrame, RequestHeader, Status,
 };
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
+use super::encode_frames;
 use super::replies::{build_sibling, encode_frame};
 use crate::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext, fuzz};
 
@@ -38,7 +39,7 @@ impl Connection {
             let used = self.front_end.read_requests(&self.input, NOW);
             self.input.drain(..used);
             if used == 0 {
-                return self.front_end.take_frames();
+                return encode_frames(self.front_end.take_requests().iter());
             }
         }
     }
@@ -79,7 +80,7 @@ impl Connection {
 fn parse_frames(mut bytes: &[u8]) -> Vec<RequestFrame<'_>> {
     let mut frames = Vec::new();
     while let Ok(ParseOutcome::Frame { frame, consumed }) =
-        RequestFrame::parse_from(FrameSource::ThisProcess, bytes, LIMITS.max_frame)
+        RequestFrame::parse(bytes, LIMITS.max_frame)
     {
         frames.push(frame);
         bytes = &bytes[consumed..];
@@ -407,7 +408,7 @@ fn listing_continues_until_the_limit() {
         conn.deliver_reply(&first.header, Status::Ok, |body| page(body, &[b"a b/1"], b"next")),
         ""
     );
-    let bytes = conn.front_end.take_frames();
+    let bytes = encode_frames(conn.front_end.take_requests().iter());
     let second = parse_frames(&bytes)[0];
     assert_eq!(Request::decode(&second, &LIMITS), list(2, b"next"));
     let response = conn.deliver_reply(&second.header, Status::Ok, |body| {
@@ -649,7 +650,7 @@ fn pipelined_conditional_writes_wait_for_each_other_even_on_one_node() {
     let mut front_end = Connection::new().front_end;
     let writes = build_writes("If-Match: *\r\nIf-Unmodified-Since: 0").concat();
     front_end.read_requests(writes.as_bytes(), ReadContext { writes_are_ordered: true, ..NOW });
-    assert_eq!(parse_frames(&front_end.take_frames()).len(), 1);
+    assert_eq!(parse_frames(&encode_frames(front_end.take_requests().iter())).len(), 1);
 }
 
 #[test]

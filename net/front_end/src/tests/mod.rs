@@ -26,3 +26,22 @@ proptest! {
         crate::fuzz::ENTRIES.iter().for_each(|(_, entry)| entry(&input));
     }
 }
+
+use coronet_wire::Limits;
+use coronet_wire::codec::{Request, SelectiveGet};
+
+use crate::QueuedRequest;
+
+/// The frames in which a client of the binary protocol would send the requests.
+fn encode_frames<'a>(requests: impl IntoIterator<Item = QueuedRequest<'a>>) -> Vec<u8> {
+    let mut frames = Vec::new();
+    for QueuedRequest { packed, content } in requests {
+        match packed.unpack(content, &Limits::default()).unwrap() {
+            (Request::Get { key }, selection @ [_, ..]) => {
+                SelectiveGet { key, selection }.start_frame(&packed.header, &mut frames).finish()
+            }
+            (request, _) => request.encode(&packed.header, packed.token.as_ref(), &mut frames),
+        };
+    }
+    frames
+}

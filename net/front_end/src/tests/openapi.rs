@@ -9,11 +9,12 @@ use coronet_wire::codec::{
     MultiGetWriter, PutReply, ReplySibling, Request, WatchPage,
 };
 use coronet_wire::{
-    ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFlags,
-    RequestFrame, Status, TypedValue,
+    ErrorCode, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFlags, RequestFrame,
+    Status, TypedValue,
 };
 use serde_json::{Value, json};
 
+use super::encode_frames;
 use crate::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 
 const LIMITS: Limits = Limits::new(64, 4096);
@@ -136,8 +137,8 @@ fn parse_event(event: &str) -> Value {
 
 /// Replies to the request of the front end, if it has one, and returns its operation.
 fn serve_frame(front_end: &mut FrontEnd, node_reply: NodeReply<'_>) -> Option<Op> {
-    let frames = front_end.take_frames();
-    let parsed = RequestFrame::parse_from(FrameSource::ThisProcess, &frames, LIMITS.max_frame);
+    let frames = encode_frames(front_end.take_requests().iter());
+    let parsed = RequestFrame::parse(&frames, LIMITS.max_frame);
     let Ok(ParseOutcome::Frame { frame, .. }) = parsed else { return None };
     let op = frame.header.op;
     let status = match node_reply {

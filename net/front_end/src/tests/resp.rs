@@ -8,11 +8,13 @@ use coronet_wire::codec::{
     PutReply, ReplySibling, Request,
 };
 use coronet_wire::{
-    ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, Quorum, ReplyHeader,
-    RequestFlags, RequestFrame, Status,
+    ErrorCode, FrameWriter, Limits, Op, ParseOutcome, Quorum, ReplyHeader, RequestFlags,
+    RequestFrame, Status,
 };
 use proptest::prelude::*;
 
+use super::encode_frames;
+use crate::RequestQueue;
 use crate::{
     FrontEnd, FrontEndConfig, FrontEndProtocol, KeyOrder, ReadContext, Transactions, fuzz,
 };
@@ -65,8 +67,8 @@ impl Node {
         }
     }
 
-    /// Returns the frames of new requests.
-    fn translate_input(&mut self, bytes: &[u8]) -> Vec<u8> {
+    /// Returns the new requests.
+    fn translate_input(&mut self, bytes: &[u8]) -> RequestQueue {
         self.input.extend_from_slice(bytes);
         let context = ReadContext { now: NOW * 1000, writes_are_ordered: self.writes_are_ordered };
         let order = self.refused_tokens.as_ref().map(|_| KeyOrder { w: Quorum::DEFAULT });
@@ -75,27 +77,24 @@ impl Node {
         {
             self.input.drain(..used);
         }
-        self.front_end.take_frames()
+        self.front_end.take_requests()
     }
 
     /// Sends bytes, serves all resulting requests and returns the client's output.
     fn send_bytes(&mut self, bytes: impl AsRef<[u8]>) -> String {
-        let mut frames = self.translate_input(bytes.as_ref());
-        while !frames.is_empty() {
+        let mut requests = self.translate_input(bytes.as_ref());
+        while !requests.is_empty() {
             let mut replies = Vec::new();
-            let mut rest = frames.as_slice();
-            let mut served = 0;
-            while served < self.max_served
-                && let Ok(ParseOutcome::Frame { frame, consumed }) =
-                    RequestFrame::parse_from(FrameSource::ThisProcess, rest, LIMITS.max_frame)
-            {
+            let served = requests.len().min(self.max_served);
+            for request in requests.iter().take(served) {
+                let bytes = encode_frames([request]);
+                let parsed = RequestFrame::parse(&bytes, LIMITS.max_frame);
+                let Ok(ParseOutcome::Frame { frame, .. }) = parsed else { panic!("{parsed:?}") };
                 self.serve_request(&frame, &mut replies);
-                (rest, served) = (&rest[consumed..], served + 1);
             }
-            assert!(rest.is_empty() || served == self.max_served);
-            self.front_end.return_frames(rest.to_vec(), 0);
+            self.front_end.return_requests(requests, served);
             self.front_end.read_replies(&mut replies, NOW * 1000);
-            frames = self.translate_input(b"");
+            requests = self.translate_input(b"");
         }
         let mut output = Vec::new();
         self.front_end.drain_output(&mut output);
@@ -563,10 +562,8 @@ fn pipelined_commands_reply_in_order() {
     assert!(node.front_end.is_closed());
     let mut node = Node::new();
     node.writes_are_ordered = true;
-    let frames = node.translate_input(encode_command("SET a 1").repeat(3).as_bytes());
-    let one = RequestFrame::parse_from(FrameSource::ThisProcess, &frames, LIMITS.max_frame);
-    assert!(matches!(one, Ok(ParseOutcome::Frame { frame, consumed }) if
-        frame.header.op == Op::Put && frames.len() == 3 * consumed));
+    let requests = node.translate_input(encode_command("SET a 1").repeat(3).as_bytes());
+    assert_eq!(Vec::from_iter(requests.iter().map(|it| it.packed.header.op)), [Op::Put; 3]);
 }
 
 /// An update is a read followed by a write; a pipelined write must not run between the two.

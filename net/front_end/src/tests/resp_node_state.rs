@@ -6,10 +6,9 @@ use std::sync::Arc;
 use coronet_ring::NodeId;
 use coronet_ring::rpc::RespAddress;
 use coronet_wire::codec::ErrorReply;
-use coronet_wire::{
-    ErrorCode, FrameSource, FrameWriter, Limits, ParseOutcome, ReplyHeader, RequestFrame,
-};
+use coronet_wire::{ErrorCode, FrameWriter, Limits, ParseOutcome, ReplyHeader, RequestFrame};
 
+use super::encode_frames;
 use crate::script::NodeScripts;
 use crate::view::{Endpoint, Figures, NodeView};
 use crate::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
@@ -52,7 +51,7 @@ impl Node {
             input.extend(packet.replace(',', "\r\n").replace('`', "\"").bytes());
             self.read_input(&mut input);
         }
-        while self.front_end.has_frames() {
+        while self.front_end.has_requests() {
             self.fail_requests();
             self.read_input(&mut input);
         }
@@ -74,10 +73,10 @@ impl Node {
     }
 
     fn fail_requests(&mut self) {
-        let (frames, mut replies) = (self.front_end.take_frames(), Vec::new());
+        let (frames, mut replies) =
+            (encode_frames(self.front_end.take_requests().iter()), Vec::new());
         let mut rest = frames.as_slice();
-        while let Ok(ParseOutcome::Frame { frame, consumed }) =
-            RequestFrame::parse_from(FrameSource::ThisProcess, rest, u32::MAX)
+        while let Ok(ParseOutcome::Frame { frame, consumed }) = RequestFrame::parse(rest, u32::MAX)
         {
             let (op, id) = (frame.header.op.to_u8(), frame.header.request_id);
             let mut reply =

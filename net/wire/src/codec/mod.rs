@@ -21,6 +21,7 @@ mod keyspace;
 mod list;
 mod multi;
 mod object;
+mod packed;
 mod reply;
 mod request;
 mod selection;
@@ -42,6 +43,7 @@ pub use keyspace::{
 pub use list::{ListBody, ListEntries, ListEntry, ListPage, ListPageWriter};
 pub use multi::{KeyList, KeyListBuf, Keys, MultiGetResult, MultiGetResults, MultiGetWriter};
 pub use object::{GetReply, GetReplyWriter, MutateReply, PutReply, ReplySibling, ReplySiblings};
+pub use packed::PackedRequest;
 pub use reply::{RouteReply, StatsReply};
 pub use request::{DeleteBody, PutBody, Request};
 pub use selection::SelectiveGet;

@@ -84,17 +84,14 @@ impl<'a> Request<'a> {
                 Ok(Request::Get { key: SelectiveGet::decode(body, limits)?.key })
             }
             Op::Get => Ok(Request::Get { key: decode_key(body, limits)? }),
-            Op::Put if frame.header.flags.contains(RequestFlags::LINEARIZABLE) => {
-                Ok(Request::Put(decode_conditional(body, limits)?))
-            }
-            Op::Put => Ok(Request::Put(decode_put(body, limits)?)),
-            Op::Mutate => Ok(Request::Mutate(decode_put(body, limits)?)),
+            Op::Put => Ok(Request::Put(decode_put(frame, limits)?)),
+            Op::Mutate => Ok(Request::Mutate(decode_put(frame, limits)?)),
             Op::Delete => {
                 let write = decode_write(body, limits)?;
                 expect_end(&Reader::new(write.value))?;
                 Ok(Request::Delete(DeleteBody { key: write.key, context: write.context }))
             }
-            Op::Restore => Ok(Request::Restore(decode_restore(body, limits)?)),
+            Op::Restore => Ok(Request::Restore(decode_put(frame, limits)?)),
             Op::Checkpoint => Ok(Request::Checkpoint(CheckpointRequest::decode(body)?)),
             Op::MultiGet => Ok(Request::MultiGet(KeyList::decode(body, limits)?)),
             Op::List => Ok(Request::List(ListBody::decode(body, limits)?)),
@@ -109,6 +106,34 @@ impl<'a> Request<'a> {
             Op::Trace => Ok(Request::Trace(TraceRequest::decode(body)?)),
             Op::Topology => expect_end(&Reader::new(body)).map(|()| Request::Topology),
             Op::Keyspace => Ok(Request::Keyspace(KeyspaceRequest::decode(body)?)),
+        }
+    }
+
+    /// Like [`Self::decode`]. Also returns the selection of a GET, which is empty for a whole value.
+    #[inline]
+    pub fn decode_with_selection(
+        frame: &RequestFrame<'a>,
+        limits: &Limits,
+    ) -> Result<(Self, &'a [u8]), DecodeError> {
+        if frame.header.op == Op::Get && frame.header.flags.contains(RequestFlags::SELECTION) {
+            let SelectiveGet { key, selection } = SelectiveGet::decode(frame.body, limits)?;
+            return Ok((Request::Get { key }, selection));
+        }
+        Ok((Self::decode(frame, limits)?, &[]))
+    }
+
+    /// Refuses a request for one key that [`Self::decode`] would refuse.
+    #[inline]
+    pub fn check_limits(&self, header: &RequestHeader, limits: &Limits) -> Result<(), DecodeError> {
+        let Some(key) = self.key() else { return Ok(()) };
+        check_key_len(key.len().try_into().unwrap_or(u32::MAX), limits)?;
+        match self {
+            Request::Delete(delete) => check_context_len(delete.context.len()),
+            Request::Put(put) | Request::Mutate(put) | Request::Restore(put) => {
+                check_context_len(put.context.len())?;
+                check_value(header, put.value, limits)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -155,34 +180,13 @@ impl<'a> Request<'a> {
         token: Option<&[u8; TOKEN_BYTES]>,
         out: &mut Vec<u8>,
     ) -> usize {
-        self.start_frame(header, token, out).finish()
-    }
-
-    /// Like [`Self::encode`], for a front end, whose frames stay in this process.
-    #[inline]
-    pub fn encode_without_checksum(
-        &self,
-        header: &RequestHeader,
-        token: Option<&[u8; TOKEN_BYTES]>,
-        out: &mut Vec<u8>,
-    ) {
-        self.start_frame(header, token, out).finish_without_checksum();
-    }
-
-    #[inline]
-    fn start_frame<'b>(
-        &self,
-        header: &RequestHeader,
-        token: Option<&[u8; TOKEN_BYTES]>,
-        out: &'b mut Vec<u8>,
-    ) -> FrameWriter<'b> {
         let header = RequestHeader { op: self.op(), ..*header };
         let mut frame = FrameWriter::request(out, &header, token);
         self.write_body(frame.body());
-        frame
+        frame.finish()
     }
 
-    fn write_body(&self, body: &mut Vec<u8>) {
+    pub(super) fn write_body(&self, body: &mut Vec<u8>) {
         match self {
             Request::Ping(bytes) => body.extend_from_slice(bytes),
             Request::Hello(hello) => hello.write(body),
@@ -207,38 +211,45 @@ impl<'a> Request<'a> {
 }
 
 #[inline]
-fn decode_put<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
-    let put = decode_write(body, limits)?;
-    if put.value.len() > limits.max_value as usize {
-        return Err(DecodeError::ValueTooLarge { len: put.value.len(), limit: limits.max_value });
-    }
+fn decode_put<'a>(frame: &RequestFrame<'a>, limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
+    let put = decode_write(frame.body, limits)?;
+    check_value(&frame.header, put.value, limits)?;
     Ok(put)
 }
 
-#[cold]
-fn decode_conditional<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
-    let put = decode_write(body, limits)?;
-    let write = ConditionalWrite::decode(put.value).ok_or(DecodeError::OutOfBounds("condition"))?;
-    let len = match write.action {
-        Action::Import(record) => {
-            let values =
-                RecordValue::decode_all(record).ok_or(DecodeError::OutOfBounds("record"))?;
-            values.iter().map(|value| value.bytes.len()).sum()
-        }
-        _ => write.value().len(),
+#[inline]
+fn check_value(header: &RequestHeader, value: &[u8], limits: &Limits) -> Result<(), DecodeError> {
+    let len = match header.op {
+        Op::Restore => return check_object(value),
+        Op::Put if header.flags.contains(RequestFlags::LINEARIZABLE) => measure_conditional(value)?,
+        _ => value.len(),
     };
     if len > limits.max_value as usize {
         return Err(DecodeError::ValueTooLarge { len, limit: limits.max_value });
     }
-    Ok(put)
+    Ok(())
 }
 
-fn decode_restore<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
-    let put = decode_write(body, limits)?;
-    match ObjectRef::decode(put.value) {
-        Ok(object) if !object.is_empty() => Ok(put),
+/// The bytes of the values that a conditional write would store.
+#[cold]
+fn measure_conditional(value: &[u8]) -> Result<usize, DecodeError> {
+    let write = ConditionalWrite::decode(value).ok_or(DecodeError::OutOfBounds("condition"))?;
+    let Action::Import(record) = write.action else { return Ok(write.value().len()) };
+    let values = RecordValue::decode_all(record).ok_or(DecodeError::OutOfBounds("record"))?;
+    Ok(values.iter().map(|value| value.bytes.len()).sum())
+}
+
+#[cold]
+fn check_object(value: &[u8]) -> Result<(), DecodeError> {
+    match ObjectRef::decode(value) {
+        Ok(object) if !object.is_empty() => Ok(()),
         _ => Err(DecodeError::OutOfBounds("object")),
     }
+}
+
+#[inline]
+fn check_context_len(len: usize) -> Result<(), DecodeError> {
+    if len > MAX_CONTEXT_BYTES { Err(DecodeError::ContextTooLarge(len)) } else { Ok(()) }
 }
 
 #[inline]
@@ -257,9 +268,7 @@ fn decode_write<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, Deco
     let context = reader.u16().ok_or(DecodeError::Truncated("lengths"))?;
     check_key_len(key, limits)?;
     let context = usize::from(context);
-    if context > MAX_CONTEXT_BYTES {
-        return Err(DecodeError::ContextTooLarge(context));
-    }
+    check_context_len(context)?;
     let key = reader.take(key as usize).ok_or(DecodeError::Truncated("key"))?;
     let context = reader.take(context).ok_or(DecodeError::Truncated("context"))?;
     Ok(PutBody { key, context, value: reader.rest() })

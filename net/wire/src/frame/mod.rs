@@ -23,7 +23,7 @@ mod writer;
 
 pub use flags::{Consistency, Quorum, ReplyFlags, RequestFlags};
 pub use header::{HEADER_BYTES, ReplyHeader, RequestHeader};
-pub use parse::{FrameError, FrameSource, ParseOutcome, ReplyFrame, RequestFrame};
+pub use parse::{FrameError, ParseOutcome, ReplyFrame, RequestFrame};
 pub use skip::PartialFrame;
 pub use writer::FrameWriter;
 

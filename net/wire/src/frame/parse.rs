@@ -29,13 +29,6 @@ pub enum ParseOutcome<T> {
     },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FrameSource {
-    Network,
-    /// A front end or another core. The frame needs no checksum.
-    ThisProcess,
-}
-
 /// Why the start of a byte stream was not accepted as a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum FrameError {
@@ -95,17 +88,7 @@ impl<'a> RequestFrame<'a> {
     /// Parses the first request of a stream. `max_frame` limits the whole frame.
     #[inline]
     pub fn parse(bytes: &'a [u8], max_frame: u32) -> Result<ParseOutcome<Self>, FrameError> {
-        Self::parse_from(FrameSource::Network, bytes, max_frame)
-    }
-
-    /// Like [`Self::parse`], for frames from any source.
-    #[inline]
-    pub fn parse_from(
-        source: FrameSource,
-        bytes: &'a [u8],
-        max_frame: u32,
-    ) -> Result<ParseOutcome<Self>, FrameError> {
-        let (frame, consumed) = match IntactFrame::parse(source, bytes, max_frame)? {
+        let (frame, consumed) = match IntactFrame::parse(bytes, max_frame)? {
             ParseOutcome::Incomplete { need } => return Ok(ParseOutcome::Incomplete { need }),
             ParseOutcome::Frame { frame, consumed } => (frame, consumed),
         };
@@ -201,7 +184,7 @@ impl<'a> ReplyFrame<'a> {
     /// Parses the first reply of a stream. `max_frame` limits the whole frame.
     #[inline]
     pub fn parse(bytes: &'a [u8], max_frame: u32) -> Result<ParseOutcome<Self>, FrameError> {
-        let (frame, consumed) = match IntactFrame::parse(FrameSource::Network, bytes, max_frame)? {
+        let (frame, consumed) = match IntactFrame::parse(bytes, max_frame)? {
             ParseOutcome::Incomplete { need } => return Ok(ParseOutcome::Incomplete { need }),
             ParseOutcome::Frame { frame, consumed } => (frame, consumed),
         };
@@ -230,11 +213,7 @@ struct IntactFrame<'a> {
 
 impl<'a> IntactFrame<'a> {
     #[inline]
-    fn parse(
-        source: FrameSource,
-        bytes: &'a [u8],
-        max_frame: u32,
-    ) -> Result<ParseOutcome<Self>, FrameError> {
+    fn parse(bytes: &'a [u8], max_frame: u32) -> Result<ParseOutcome<Self>, FrameError> {
         let Some(len) = bytes.first_chunk::<4>() else {
             return Ok(ParseOutcome::Incomplete { need: HEADER_BYTES });
         };
@@ -249,9 +228,7 @@ impl<'a> IntactFrame<'a> {
         let Ok((prefix, _)) = WirePrefix::ref_from_prefix(bytes) else {
             return Err(FrameError::Length { len, limit: max_frame });
         };
-        if source == FrameSource::Network
-            && coronet_crc::crc32c(&bytes[CHECKSUM_START_OFFSET..]) != prefix.crc.get()
-        {
+        if coronet_crc::crc32c(&bytes[CHECKSUM_START_OFFSET..]) != prefix.crc.get() {
             return Err(FrameError::Checksum);
         }
         let frame = IntactFrame { bytes, prefix };

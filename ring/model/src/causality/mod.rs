@@ -5,7 +5,7 @@
 //! counter. The stored [`Object`](object::Object) holds the siblings, each with its dot, and a
 //! [`CausalContext`](context::CausalContext) of all writes it has seen.
 //!
-//! * **Write** ([`update`]): one replica, the issuing replica, assigns the dot. The write
+//! * **Write** ([`apply`], [`update`]): one replica, the issuing replica, assigns the dot. The write
 //!   supersedes the siblings that the client's context covers; the others stay, as concurrent.
 //! * **Replicate** ([`merge`]): the other replicas merge the resulting object. A sibling survives
 //!   if both copies hold it, or if the copy without it has not seen its dot. Merging is
@@ -29,6 +29,7 @@
 
 pub mod amnesia;
 mod ancestry;
+pub mod apply;
 pub mod context;
 pub mod data_types;
 pub mod dot;

@@ -331,6 +331,7 @@ impl PutCoordinator {
         let mut preface = self.preface.clone();
         if self.maybe_applied {
             // Another issuing replica may have applied the write.
+            debug_assert!(write.token.is_some(), "a write without a token could get two dots");
             preface.repetition.get_or_insert(Repetition::Failover);
         }
         self.issuer = at;
@@ -480,7 +481,7 @@ impl PutCoordinator {
                 Some(applied) if is_acknowledged => {
                     let acks = self.slots.summarize_acks();
                     effects.push(Effect::Reply(RequestOutcome::Written {
-                        context: self.round.build_reply(applied),
+                        result: self.round.build_result(applied),
                         hlc: applied.hlc,
                         siblings: applied.siblings,
                         acks,
@@ -583,12 +584,21 @@ impl PutCoordinator {
 
     fn fail_request(&mut self, error: CoordinationError, effects: &mut Vec<Effect>) {
         if !self.phase.has_replied() {
+            debug_assert!(
+                !matches!(
+                    error,
+                    CoordinationError::Unavailable { .. } | CoordinationError::TooFewRacks { .. }
+                ) || (self.applied.is_none() && !self.maybe_applied)
+                    || seeded(Bug::DoubtIsRefusal),
+                "a write that may be applied is reported as not applied"
+            );
             effects.push(Effect::Reply(RequestOutcome::Failed(error)));
             self.phase = Phase::Replied;
         }
     }
 
     fn finish_request(&mut self, effects: &mut Vec<Effect>) {
+        debug_assert!(self.phase.has_replied(), "a write ends without a reply");
         if !self.phase.is_done() {
             self.phase = Phase::Done;
             effects.push(Effect::Done);

@@ -46,16 +46,14 @@ impl Round {
     }
 
     /// The client's next context, or the result of its mutation.
-    pub(super) fn build_reply(self, applied: &AppliedWrite) -> Vec<u8> {
-        let mut reply = Vec::new();
+    pub(super) fn build_result(self, applied: &AppliedWrite) -> WriteResult {
         match (self, &applied.result) {
             // Both steps may have removed the same member.
             (Round::SecondStep { removed: Some(first), .. }, &WriteResult::Number(second)) => {
-                WriteResult::Number(first.max(second)).write(&mut reply);
+                WriteResult::Number(first.max(second))
             }
-            (_, result) => result.write(&mut reply),
+            (_, result) => result.clone(),
         }
-        reply
     }
 }
 

@@ -175,6 +175,7 @@ mod tests {
             op: Op::Admin.to_u8(),
             arrived: Nanos(0),
             cost: 0,
+            waiter: Default::default(),
             route: Default::default(),
             tag: Default::default(),
         };

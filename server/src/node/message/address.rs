@@ -6,6 +6,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::codec::ChangeFormat;
 use coronet_ring::{Conflicts, CoreId, Epoch, KeyspaceId, PartitionId};
 
+use super::HeldRequest;
 use crate::node::request::{RequestTag, Route};
 
 /// A connection of one core. The shell assigns the ids and never reuses one.
@@ -18,11 +19,24 @@ impl fmt::Display for ConnId {
     }
 }
 
+/// Who gets the result of a request, on the core of its [`ReplyAddress`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Waiter {
+    /// The connection.
+    #[default]
+    Client,
+    /// A task that runs the request for one or more others, and passes the result on to them.
+    Task(u32),
+    /// A batch of a MULTI_GET. `index`: the position of the key in the request.
+    Key { batch: u32, index: u16 },
+}
+
 /// Where the reply to a client request goes. Travels with the request through all cores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplyAddress {
-    /// The core that holds the connection.
+    /// The core of the waiter.
     pub core: CoreId,
+    pub waiter: Waiter,
     pub conn: ConnId,
     /// Chosen by the client, returned in the reply.
     pub request_id: u64,
@@ -51,54 +65,71 @@ pub struct PendingReply {
     pub epoch: Epoch,
 }
 
-/// Where the outcome of a coordinated request goes.
+/// A pending reply and what its encoding needs beyond the outcome.
 #[derive(Debug, Clone)]
-pub enum ReplyTo {
-    Client(Box<ClientReply>),
-    /// One key of a MULTI_GET, at the core that holds the connection.
-    MultiGet {
-        core: CoreId,
-        multi_get: u64,
-        /// Position of the key in the request.
-        index: u16,
-        /// The request, if its explanation lists the steps of this key.
-        explained: Option<Box<ReplyAddress>>,
-    },
+pub struct ClientReply {
+    pub reply: PendingReply,
+    /// Hash of key and keyspace, to which causal contexts are bound.
+    pub hash: u64,
+    pub conflicts: Conflicts,
+    pub detail: ReplyDetail,
 }
 
-impl ReplyTo {
-    /// The core that holds the connection.
-    pub fn core(&self) -> CoreId {
-        match self {
-            ReplyTo::Client(client) => client.address().core,
-            ReplyTo::MultiGet { core, .. } => *core,
+/// What only one kind of request needs after its outcome.
+#[derive(Debug, Clone, Default)]
+pub enum ReplyDetail {
+    #[default]
+    None,
+    /// The encoded selection of a GET.
+    Selection(Vec<u8>),
+    /// What the cursor of a listing is bound to.
+    Listing {
+        keyspace: KeyspaceId,
+        prefix: Vec<u8>,
+    },
+    Watch {
+        keyspace: KeyspaceId,
+        format: ChangeFormat,
+    },
+    /// A write that may go on as a plain one after its round.
+    Sequel(Sequel, Box<HeldRequest>),
+}
+
+/// What follows the round of a plain write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sequel {
+    /// After a success, a retry spreads the mutation to more nodes or racks than the round had.
+    Spread,
+    /// After a failure, the deletion runs without a round. The round gets half of the time.
+    PlainDeletion,
+}
+
+impl ReplyDetail {
+    /// `selection` is empty for a whole value.
+    #[inline]
+    pub fn of_selection(selection: &[u8]) -> Self {
+        match selection {
+            [] => ReplyDetail::None,
+            _ => ReplyDetail::Selection(selection.to_vec()),
         }
     }
 }
 
-impl From<ClientReply> for ReplyTo {
-    fn from(client: ClientReply) -> Self {
-        ReplyTo::Client(Box::new(client))
-    }
-}
-
-/// A pending reply and what its encoding needs beyond the outcome.
-#[derive(Debug, Clone)]
-pub struct ClientReply {
-    /// Applies to WATCH only.
-    pub change_format: ChangeFormat,
-    pub reply: PendingReply,
-    pub keyspace: KeyspaceId,
-    /// Hash of key and keyspace, to which causal contexts are bound.
-    pub hash: u64,
-    pub conflicts: Conflicts,
-    /// Prefix of a listing, to which its cursor is bound; the encoded selection of a GET; or the
-    /// frame of a MUTATE that is to be spread after its agreement.
-    pub prefix: Vec<u8>,
-}
-
 impl ClientReply {
+    /// For a result that shows no values.
+    pub fn without_values(reply: PendingReply) -> Self {
+        ClientReply { reply, hash: 0, conflicts: Conflicts::default(), detail: ReplyDetail::None }
+    }
+
     pub fn address(&self) -> &ReplyAddress {
         &self.reply.to
+    }
+
+    /// Empty if the client has asked for the whole value.
+    pub fn selection(&self) -> &[u8] {
+        match &self.detail {
+            ReplyDetail::Selection(selection) => selection,
+            _ => &[],
+        }
     }
 }

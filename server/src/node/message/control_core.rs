@@ -13,8 +13,8 @@ use coronet_ring::{CoreId, Cycle, KeyspaceId, Micros, NodeId, PartitionId, Subpa
 
 use super::control_layout::ControlId;
 use super::{
-    AdminCommand, ClusterCommand, CoreDone, DataBatch, IngestionResult, KeyspaceCommand, PageCall,
-    ReplyAddress, ReplyTo,
+    AdminCommand, ClientReply, ClusterCommand, CoreDone, DataBatch, IngestionResult,
+    KeyspaceCommand, PageCall, ReplyAddress,
 };
 use crate::node::counters::{ClientStats, CoordinationCounters, CoreStats};
 use crate::node::monitor::{CoreCondition, CoreReport, Viewer};
@@ -103,7 +103,7 @@ pub enum ControlMessage {
 /// A client request that the owning data core cannot serve alone.
 #[derive(Debug)]
 pub struct CoordinatedRequest {
-    pub reply_to: ReplyTo,
+    pub reply_to: Box<ClientReply>,
     pub keyspace: KeyspaceId,
     /// N of the keyspace.
     pub n: u8,
@@ -123,7 +123,11 @@ pub enum Operation {
         /// The copy of this node, if it is a replica and had it in memory.
         own_copy: Option<Option<Vec<u8>>>,
     },
-    Put(PutRequest),
+    Put {
+        request: PutRequest,
+        /// The first replica of the key is to issue the write, so that it does not collide.
+        is_for_first_replica: bool,
+    },
     /// A write that this node has applied already.
     PutApplied {
         options: PutOptions,
@@ -148,7 +152,7 @@ impl Operation {
 #[derive(Debug, Clone)]
 pub struct ConsensusRequest {
     /// `None` for a sweep, and for the operation of another node.
-    pub client: Option<ReplyTo>,
+    pub client: Option<Box<ClientReply>>,
     pub keyspace: KeyspaceId,
     pub leaf: Subpartition,
     pub key: Vec<u8>,

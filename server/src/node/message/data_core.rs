@@ -11,11 +11,11 @@ use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::rpc::Call;
 use coronet_ring::time::TimeBase;
-use coronet_ring::{CoreId, Cycle, Horizon, KeyspaceId, NodeId, PartitionId, Subpartition};
+use coronet_ring::{Cycle, Horizon, KeyspaceId, NodeId, PartitionId, Subpartition};
 
 use super::{
-    ConnId, ControlBatch, ControlMessage, CopiedPage, HintDelivery, Loss, PartitionHint,
-    ReplyAddress, ReplyTo, SecondaryMessage,
+    ClientReply, ConnId, ControlBatch, ControlMessage, CopiedPage, HeldRequest, HintDelivery, Loss,
+    PartitionHint, PendingReply, ReplyAddress, SecondaryMessage,
 };
 use crate::node::live_settings::LiveSettings;
 use crate::node::replica_sets::PlacementView;
@@ -31,8 +31,7 @@ pub enum CoreMessage {
     /// A request that arrived at another core than the one that owns its key.
     Request {
         reply_to: ReplyAddress,
-        /// The whole frame as received.
-        frame: Vec<u8>,
+        request: Box<HeldRequest>,
     },
     /// The reply to a forwarded request, or to one that the control core served itself.
     Reply {
@@ -44,7 +43,7 @@ pub enum CoreMessage {
     ReadKeys(KeyReads),
     /// The outcome of a coordinated request, or of one key of a MULTI_GET.
     Outcome {
-        reply_to: ReplyTo,
+        reply_to: Box<ClientReply>,
         outcome: RequestOutcome,
     },
     Control(ControlMessage),
@@ -124,15 +123,13 @@ pub enum PasswordVerdict {
 /// Some keys of a MULTI_GET, all owned by one data core.
 #[derive(Debug)]
 pub struct KeyReads {
-    /// The core that holds the connection.
-    pub reply_to: CoreId,
-    pub multi_get: u64,
+    /// That of the MULTI_GET.
+    pub reply: Box<PendingReply>,
+    pub batch: u32,
     pub keyspace: KeyspaceId,
     pub request: GetRequest,
     /// Each key with its position in the request.
     pub keys: Vec<(u16, Vec<u8>)>,
-    /// The request, if it is explained.
-    pub explained: Option<Box<ReplyAddress>>,
 }
 
 /// A request from the control core to a data core, as a replica.

@@ -7,12 +7,13 @@ mod control_core;
 pub(super) mod control_layout;
 mod data_core;
 pub(super) mod fast_id;
+mod held_request;
 mod ingestion;
 pub(super) mod outbox;
 mod reply;
 mod secondary;
 
-pub use address::{ClientReply, ConnId, PendingReply, ReplyAddress, ReplyTo};
+pub use address::{ClientReply, ConnId, PendingReply, ReplyAddress, ReplyDetail, Sequel, Waiter};
 pub use batch::{
     Arena, BatchedAnswer, ControlBatch, DataBatch, FastGet, FastOperation, FastPut, FastRequest,
     InboundRecord, MAX_RECORD_BYTES, Ticket,
@@ -28,5 +29,6 @@ pub use control_core::{
 pub use data_core::{
     AdminTask, ClusterTime, CollectionTask, CoreMessage, KeyReads, PasswordVerdict, ShardRequest,
 };
+pub use held_request::HeldRequest;
 pub use ingestion::{CopiedPage, IngestionResult};
 pub use secondary::{LinkPlan, LinkedPeer, PageCall, SecondaryMessage};

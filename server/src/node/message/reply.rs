@@ -150,6 +150,7 @@ mod tests {
             op: 4,
             arrived,
             cost: 0,
+            waiter: Default::default(),
             route: Default::default(),
             tag: Default::default(),
         };

@@ -26,12 +26,9 @@ impl CoreMessage {
     #[inline]
     pub fn count_transit_bytes(&self) -> usize {
         let value = match self {
-            CoreMessage::Reply { frame: value, .. }
-            | CoreMessage::Request { frame: value, .. }
-            | CoreMessage::Outcome {
-                outcome: RequestOutcome::Read { object: Some(value), .. },
-                ..
-            } => value,
+            CoreMessage::Reply { frame, .. } => frame,
+            CoreMessage::Request { request, .. } => &request.content,
+            CoreMessage::Outcome { outcome, .. } => return count_value(outcome.find_read_object()),
             CoreMessage::Control(ControlMessage::Response { response, .. }) => {
                 return response
                     .measure_copy()
@@ -77,7 +74,7 @@ pub(in crate::node) fn has_room_for_outcome(
     outcome: &RequestOutcome,
     to: CoreId,
 ) -> bool {
-    let RequestOutcome::Read { object: Some(value), .. } = outcome else { return true };
+    let Some(value) = outcome.find_read_object() else { return true };
     value.len() < MIN_COUNTED_BYTES || env.transit_bytes(to) < 2 * MAX_TRANSIT_BYTES
 }
 

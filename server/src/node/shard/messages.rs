@@ -24,8 +24,8 @@ impl<E: NodeEnv> Shard<E> {
             {
                 inner.early_messages.borrow_mut().push(message);
             }
-            CoreMessage::Request { reply_to, frame } => {
-                inner.requests.execute_forwarded(reply_to, &frame)
+            CoreMessage::Request { reply_to, request } => {
+                inner.requests.execute_forwarded(reply_to, &request)
             }
             CoreMessage::PasswordChecked { conn, verdict } => {
                 connections.on_verdict(conn, verdict);
@@ -33,7 +33,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Reply { to, frame } => connections.on_reply(&to, &frame),
             CoreMessage::ReadKeys(reads) => inner.requests.read_own_keys(reads),
             CoreMessage::Outcome { reply_to, outcome } => {
-                inner.requests.on_outcome(reply_to, outcome)
+                inner.requests.on_outcome(&reply_to, outcome)
             }
             CoreMessage::Placement(view) => self.adopt_placement(view),
             CoreMessage::CollectStats { collection } => {

@@ -41,6 +41,7 @@
 //! it is rebuilt (`store::incomplete`).
 
 mod clients;
+mod completion;
 mod config;
 mod connections;
 mod context;

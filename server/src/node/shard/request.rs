@@ -1,22 +1,27 @@
 //! A request of a client, as the components pass it on.
 
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::{Request, SelectiveGet};
-use coronet_net::{FrameSource, Limits, ParseOutcome, RequestFlags, RequestFrame, RequestHeader};
+use coronet_net::codec::{PackedRequest, Request};
+use coronet_net::{ErrorCode, Limits, RequestHeader};
 use coronet_ring::Token;
 
+use super::error::RequestError;
+use crate::node::message::HeldRequest;
 use crate::node::monitor::Viewer;
 
 /// Bounds the time for which copying one reply delays the other requests of the core.
 pub(super) const MAX_CHECKPOINT_READ_BYTES: usize = 256 << 10;
 
+/// A request of any protocol. It borrows from the input of its connection until it has to wait.
 #[derive(Debug)]
 pub(super) struct DecodedRequest<'a> {
     pub header: &'a RequestHeader,
     pub token: Option<&'a Token>,
     pub body: Request<'a>,
-    /// The whole frame, to be forwarded or queued.
-    pub frame: &'a [u8],
+    /// The encoded selection of a GET; empty if it asks for the whole value.
+    pub selection: &'a [u8],
+    /// Its length, with the header.
+    pub bytes: usize,
     /// When execution started.
     pub now: Nanos,
     /// Set for a REPORT on the core of its connection.
@@ -24,21 +29,26 @@ pub(super) struct DecodedRequest<'a> {
 }
 
 impl<'a> DecodedRequest<'a> {
-    /// The encoded selection of a GET; empty if it asks for the whole value.
-    #[inline]
-    pub fn selection(&self) -> &'a [u8] {
-        match self.header.flags.contains(RequestFlags::SELECTION) {
-            true => find_selection(self.frame).unwrap_or_default(),
-            false => &[],
-        }
+    pub fn to_held(&self) -> HeldRequest {
+        let mut content = Vec::new();
+        let body = (&self.body, self.selection);
+        let packed = PackedRequest::pack(self.header, self.token, body, &mut content);
+        HeldRequest { packed, content, bytes: self.bytes }
     }
-}
 
-/// The frame has passed the limits of the node, and [`Request::Get`] has only its key.
-fn find_selection(frame: &[u8]) -> Option<&[u8]> {
-    let parsed = RequestFrame::parse_from(FrameSource::ThisProcess, frame, u32::MAX);
-    let Ok(ParseOutcome::Frame { frame, .. }) = parsed else { return None };
-    Some(SelectiveGet::decode(frame.body, &Limits::default()).ok()?.selection)
+    pub fn from_held(
+        held: &'a HeldRequest,
+        limits: &Limits,
+        now: Nanos,
+    ) -> Result<Self, RequestError> {
+        let HeldRequest { packed, content, bytes } = held;
+        let (body, selection) = packed.unpack(content, limits).map_err(|error| {
+            let text = format!("a waiting request has changed: {error}; report this as a bug");
+            RequestError::new(ErrorCode::Internal, text)
+        })?;
+        let (header, token) = (&packed.header, packed.token.as_ref());
+        Ok(DecodedRequest { header, token, body, selection, bytes: *bytes, now, viewer: None })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -45,3 +45,4 @@ mod several_keys;
 mod stepped;
 mod support;
 mod units;
+mod ways;

@@ -6,8 +6,7 @@ use coronet_front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext}
 use coronet_lsm::env::Env;
 use coronet_net::codec::{DeleteBody, PutBody, Request};
 use coronet_net::{
-    ErrorCode, FrameSource, FrameWriter, Limits, Mutation, Op, ParseOutcome, Quorum, ReplyFlags,
-    RequestFrame, RequestHeader, Status,
+    ErrorCode, FrameWriter, Limits, Mutation, Op, Quorum, ReplyFlags, RequestHeader, Status,
 };
 use coronet_sim_cluster::cluster::world::PARTITIONS;
 use coronet_sim_cluster::peer_network::NetworkConditions;
@@ -38,13 +37,12 @@ fn run_overtaken_command(script: &Script, words: &[&str]) -> String {
     let input = format!("*{}\r\n{}", words.len(), bulks.concat());
     let context = ReadContext { now: now(), writes_are_ordered: false };
     assert_eq!(front_end.read_requests(input.as_bytes(), context), input.len());
-    let mut frames = front_end.take_frames();
-    while let Ok(ParseOutcome::Frame { frame, consumed }) =
-        RequestFrame::parse_from(FrameSource::ThisProcess, &frames, limits.max_frame)
-    {
-        let request = Request::decode(&frame, &limits).unwrap();
+    while front_end.has_requests() {
+        let requests = front_end.take_requests();
+        let first = requests.iter().next().unwrap();
+        let (request, _) = first.unpack(&limits).unwrap();
         let mut reply = script.call(0, &request, &RequestHeader::new(request.op(), 0));
-        reply.header.request_id = frame.header.request_id;
+        reply.header.request_id = first.packed.header.request_id;
         if matches!(request, Request::Get { key: KEY }) {
             // As in a read during a flood, which finds that the replicas differ.
             reply.header.flags = ReplyFlags::REPAIRED;
@@ -54,8 +52,8 @@ fn run_overtaken_command(script: &Script, words: &[&str]) -> String {
         let mut writer = FrameWriter::reply(&mut replies, &reply.header);
         writer.body().extend_from_slice(&reply.body);
         writer.finish();
+        front_end.return_requests(requests, 1);
         front_end.read_replies(&mut replies, now());
-        frames = [frames[consumed..].to_vec(), front_end.take_frames()].concat();
     }
     let mut output = Vec::new();
     front_end.drain_output(&mut output);

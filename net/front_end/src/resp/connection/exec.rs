@@ -4,6 +4,7 @@
 use coronet_ring::key_hash;
 
 use super::RespConnection;
+use crate::RequestQueue;
 use crate::queue::KeyUse;
 use crate::resp::arguments::Arguments;
 use crate::resp::command::Command;
@@ -34,7 +35,7 @@ impl RespConnection {
     pub(super) fn execute_transaction(
         &mut self,
         node: &NodeState<'_>,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) -> bool {
         let Some(mut transaction) = self.session.transaction.take() else { return true };
@@ -47,14 +48,14 @@ impl RespConnection {
                 return false;
             }
             if transaction.needs_runner() {
-                self.start_steps((&transaction, key), node, frames, output);
+                self.start_steps((&transaction, key), node, to_node, output);
                 return true;
             }
             match transaction.build_batch(&mut self.session, node).map(Box::new) {
                 Ok(batch) => {
                     let (id, is_next) = (self.pipeline.next_request_id(), self.pipeline.is_empty());
                     let command = Command::Batch { key, batch };
-                    let is_started = self.start_command(command, false, node, frames, output);
+                    let is_started = self.start_command(command, false, node, to_node, output);
                     if is_next
                         && transaction.has_only_confirmations(output)
                         && let Some(batch) = self.pipeline.find_batch(id)
@@ -79,9 +80,9 @@ impl RespConnection {
         while self.pipeline.is_empty() {
             let mut reply = Vec::new();
             let is_started = match run.start_part(now, self.session.is_resp3) {
-                Some(Part::Command(args)) => self.run_command(args, node, frames, &mut reply),
+                Some(Part::Command(args)) => self.run_command(args, node, to_node, &mut reply),
                 Some(Part::Key(command)) => {
-                    self.start_command(command, false, node, frames, &mut reply)
+                    self.start_command(command, false, node, to_node, &mut reply)
                 }
                 None => {
                     let is_resp3 = self.session.is_resp3;
@@ -104,7 +105,7 @@ impl RespConnection {
         &mut self,
         (transaction, key): (&Transaction, &[u8]),
         node: &NodeState<'_>,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) {
         let (is_resp3, max_bytes) = (self.session.is_resp3, self.limits.max_value as usize);
@@ -113,7 +114,7 @@ impl RespConnection {
             Ok(steps) => {
                 let script = ScriptCommand::from_steps(key, &steps, transaction.watched());
                 let command = Command::Script(Box::new(script));
-                let is_started = self.start_command(command, false, node, frames, output);
+                let is_started = self.start_command(command, false, node, to_node, output);
                 debug_assert!(is_started, "the steps wait although they have their turn");
             }
             Err(error) => self.refuse_command(&error, output),

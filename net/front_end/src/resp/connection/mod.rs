@@ -24,6 +24,7 @@ use super::table::{self, OTHER_COMMAND};
 use super::view::{CommandCounts, NodeView, Refusals};
 use super::watch::Watch;
 use super::{NodeState, cluster, empty_key, explain};
+use crate::RequestQueue;
 use crate::queue::KeyUse;
 use crate::{FrontEndConfig, ReadOutcome, TokenSource, Transactions, write_login};
 
@@ -96,7 +97,7 @@ impl RespConnection {
 
     pub fn queued_bytes(&self) -> usize {
         self.session.transaction.as_ref().map_or(0, |transaction| transaction.bytes())
-            + self.pipeline.measure_frames()
+            + self.pipeline.count_request_bytes()
     }
 
     /// Whether one command sends a long series of requests.
@@ -113,7 +114,7 @@ impl RespConnection {
         &mut self,
         input: &[u8],
         node: &NodeState<'_>,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) -> ReadOutcome {
         if self.is_closed {
@@ -150,7 +151,7 @@ impl RespConnection {
         let is_alone = self.pipeline.is_empty() && self.session.transaction.is_none();
         self.last_command.record_command(arguments, length == input.len(), is_alone);
         let start = output.len();
-        let is_started = self.execute_command(arguments, node, frames, output);
+        let is_started = self.execute_command(arguments, node, to_node, output);
         self.last_command.mark_failure(output, start);
         self.parser = parser;
         if !is_started {
@@ -166,7 +167,7 @@ impl RespConnection {
         &mut self,
         args: Arguments<'_>,
         node: &NodeState<'_>,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) -> bool {
         let name = args.get(0);
@@ -182,7 +183,7 @@ impl RespConnection {
         }
         if self.session.transaction.is_some() {
             match (args.read_keyword(0).as_str(), args.len()) {
-                ("EXEC", 1) => return self.execute_transaction(node, frames, output),
+                ("EXEC", 1) => return self.execute_transaction(node, to_node, output),
                 ("MULTI" | "DISCARD" | "RESET", 1) | ("QUIT", _) => {}
                 _ if self.try_redirect(args, node, output) => return true,
                 _ => {
@@ -201,12 +202,12 @@ impl RespConnection {
                 Admission::Login(_) if !self.pipeline.is_empty() => return false,
                 Admission::Login(credentials) => {
                     login.start_login();
-                    write_login(credentials, self.pipeline.push_login(), frames);
+                    write_login(credentials, self.pipeline.push_login(), to_node);
                     return false;
                 }
             }
         }
-        self.try_redirect(args, node, output) || self.run_command(args, node, frames, output)
+        self.try_redirect(args, node, output) || self.run_command(args, node, to_node, output)
     }
 
     #[inline]
@@ -230,7 +231,7 @@ impl RespConnection {
         &mut self,
         args: Arguments<'_>,
         node: &NodeState<'_>,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) -> bool {
         let (args, is_explained) = explain::strip_prefix(args);
@@ -262,7 +263,7 @@ impl RespConnection {
                 return true;
             }
         };
-        self.start_command(command, is_explained, node, frames, output)
+        self.start_command(command, is_explained, node, to_node, output)
     }
 
     #[inline(always)] // as `run_command`
@@ -271,7 +272,7 @@ impl RespConnection {
         command: Command<'_>,
         is_explained: bool,
         node: &NodeState<'_>,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) -> bool {
         let is_barrier = command.is_barrier();
@@ -298,7 +299,7 @@ impl RespConnection {
         if key_hashes.iter().any(|hash| self.pipeline.has_conflict(*hash, key_use, is_ordered)) {
             return false;
         }
-        let task = match self.start_task(command, is_explained, node, frames) {
+        let task = match self.start_task(command, is_explained, node, to_node) {
             Ok(task) => task,
             Err(reply) => {
                 self.pipeline.push_command_reply(self.name, output, |out| out.extend(reply));
@@ -317,7 +318,7 @@ impl RespConnection {
         true
     }
 
-    /// Checks key and value sizes early: the node closes a connection after an oversized frame.
+    /// Checks key and value sizes early, before the command has taken effect in part.
     fn check_sizes(&self, command: &Command<'_>) -> Result<(), String> {
         let max_key = self.limits.max_key as usize;
         let max_value = self.limits.max_value as usize;
@@ -351,11 +352,11 @@ impl RespConnection {
         &mut self,
         reply: &ReplyFrame<'_>,
         now: u64,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
         output: &mut Vec<u8>,
     ) {
         let requests = Requests {
-            frames,
+            to_node,
             tokens: &mut self.tokens,
             now,
             is_explained: false,

@@ -6,6 +6,7 @@ use coronet_wire::Quorum;
 use coronet_wire::codec::PutBody;
 
 use super::RespConnection;
+use crate::RequestQueue;
 use crate::resp::NodeState;
 use crate::resp::atomic::AtomicWrite;
 use crate::resp::command::{Command, ManyKeys};
@@ -31,7 +32,7 @@ impl RespConnection {
         mut command: Command<'_>,
         is_explained: bool,
         node: &NodeState<'_>,
-        frames: &mut Vec<u8>,
+        to_node: &mut RequestQueue,
     ) -> Result<Task, Vec<u8>> {
         command.set_seed(|| key_hash(&self.tokens.next()));
         let caller = || Caller {
@@ -45,7 +46,7 @@ impl RespConnection {
             _ => Share::WHOLE,
         };
         let mut requests = Requests {
-            frames,
+            to_node,
             tokens: &mut self.tokens,
             now: node.context.now,
             is_explained,

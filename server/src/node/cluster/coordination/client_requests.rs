@@ -20,7 +20,7 @@ use super::fast::Slot;
 use super::forwarders::Forwarder;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Coordinator, Input, RequestInfo};
-use crate::node::message::{ConsensusRequest, CoordinatedRequest, DataBatch, Operation, ReplyTo};
+use crate::node::message::{ConsensusRequest, CoordinatedRequest, DataBatch, Operation};
 use crate::node::replica_sets::KeyspacePlacement;
 use crate::node::{NodeEnv, to_micros};
 
@@ -28,7 +28,7 @@ impl Operation {
     fn deadline(&self) -> Micros {
         match self {
             Operation::Get { request, .. } => request.deadline,
-            Operation::Put(put) => put.options.deadline,
+            Operation::Put { request: put, .. } => put.options.deadline,
             Operation::PutApplied { options, .. } => options.deadline,
             Operation::List(list) => list.deadline,
             Operation::Watch(watch) => watch.deadline,
@@ -41,7 +41,7 @@ impl Operation {
             Operation::Get { own_copy, .. } => {
                 own_copy.iter().flatten().map(Vec::len).sum::<usize>()
             }
-            Operation::Put(put) => put.write.value.as_ref().map_or(0, Vec::len),
+            Operation::Put { request: put, .. } => put.write.value.as_ref().map_or(0, Vec::len),
             Operation::PutApplied { applied, .. } => applied.object.len(),
             Operation::List(_) => 0,
             Operation::Watch(watch) => watch.prefix.len(),
@@ -52,7 +52,7 @@ impl Operation {
 impl CoordinatedRequest {
     /// Whether this is a read of a linearizable keyspace, which equal copies have not answered.
     fn needs_round(&self) -> bool {
-        matches!(&self.reply_to, ReplyTo::Client(client) if client.reply.to.route.is_linearizable())
+        self.reply_to.address().route.is_linearizable()
     }
 
     fn into_round(self) -> ConsensusRequest {
@@ -192,8 +192,7 @@ impl<E: NodeEnv> Coordination<E> {
         let replication = Replication::new(keyspace, n);
         let current = || (self.replica_sets.get(leaf, replication), self.replica_sets.version());
         let (mut replicas, topology) = promoted.map_or_else(current, Slot::placement);
-        let is_for_first_replica = matches!(&reply_to, ReplyTo::Client(client) if client.reply.to.route.is_for_first_replica);
-        if matches!(operation, Operation::Put(_)) && is_for_first_replica {
+        if let Operation::Put { is_for_first_replica: true, .. } = operation {
             let first = self.replica_sets.find_first_replica(leaf);
             Rc::make_mut(&mut replicas).replicas.sort_by_key(|peer| Some(peer.node) != first);
         }
@@ -230,7 +229,7 @@ impl<E: NodeEnv> Coordination<E> {
             Operation::Get { request, .. } => {
                 Coordinator::Get(GetCoordinator::start(request, &replicas, &mut effects))
             }
-            Operation::Put(put) => {
+            Operation::Put { request: put, .. } => {
                 let is_responsive =
                     |node| node == self.me || self.latencies.is_responsive(node, self.env.now());
                 let put = PutCoordinator::start_with_probe(

@@ -19,7 +19,7 @@ use super::requests::{Cue, Input, RequestInfo};
 use super::rpc::OutgoingRequest;
 use super::turns::Leaf;
 use crate::node::cluster::peers::limit_response;
-use crate::node::message::ReplyTo;
+use crate::node::message::ClientReply;
 use crate::node::replica_sets::KeyspacePlacement;
 use crate::node::{CoreMessage, NodeEnv, to_micros, to_nanos};
 
@@ -263,11 +263,11 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     /// Sends the outcome to the core that holds the client's connection, which encodes the reply.
-    pub(super) fn send_outcome(&self, reply_to: ReplyTo, mut outcome: RequestOutcome) {
-        if !transit::has_room_for_outcome(&self.env, &outcome, reply_to.core()) {
+    pub(super) fn send_outcome(&self, reply_to: Box<ClientReply>, mut outcome: RequestOutcome) {
+        if !transit::has_room_for_outcome(&self.env, &outcome, reply_to.address().core) {
             outcome = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
         }
-        self.env.send(reply_to.core(), CoreMessage::Outcome { reply_to, outcome });
+        self.env.send(reply_to.address().core, CoreMessage::Outcome { reply_to, outcome });
     }
 
     pub fn tick_requests(&mut self) {
@@ -310,11 +310,12 @@ fn measure_stored_value(response: &Reply) -> Option<usize> {
     }
 }
 
-/// The reply to a forwarded operation. The leader's outcome has the bytes of the verdict.
+/// The reply to a forwarded operation.
 fn to_leader_reply(outcome: RequestOutcome) -> Reply {
     match outcome {
-        RequestOutcome::Written { context: verdict, acks, .. }
-        | RequestOutcome::Read { object: Some(verdict), acks } => Reply::Verdict { verdict, acks },
+        RequestOutcome::Decided { verdict, acks } => {
+            Reply::Verdict { verdict: verdict.encode(), acks }
+        }
         RequestOutcome::Failed(CoordinationError::Refused(error)) => error.into(),
         RequestOutcome::Failed(CoordinationError::Unavailable { .. }) => {
             ReplicaError::NotReplica.into()

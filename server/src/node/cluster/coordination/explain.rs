@@ -8,16 +8,15 @@ use coronet_ring::coordinate::Effect;
 use coronet_ring::rpc::Call;
 
 use super::requests::{Input, RequestInfo};
+use crate::node::message::Waiter;
 use crate::node::monitor::explain::{
     describe_object, describe_request, describe_response, new_step, prefix_key_index,
 };
-use crate::node::{CoreMessage, NodeEnv, Operation, ReplyAddress, ReplyTo};
+use crate::node::{CoreMessage, NodeEnv, Operation, ReplyAddress};
 
 /// One input of a coordinator and its effects.
 pub(super) struct ExplainedTurn {
     to: ReplyAddress,
-    /// Position of the key in a MULTI_GET.
-    key_index: Option<u16>,
     elapsed: Duration,
     is_tick: bool,
     steps: Vec<Step>,
@@ -27,13 +26,9 @@ impl ExplainedTurn {
     /// `None` unless the request is explained and has no reply yet.
     #[inline]
     pub(super) fn new(env: &impl NodeEnv, info: &RequestInfo) -> Option<Self> {
-        let (to, key_index) = match info.reply_to.as_ref()? {
-            ReplyTo::Client(client) => (client.address(), None),
-            ReplyTo::MultiGet { index, explained, .. } => (explained.as_deref()?, Some(*index)),
-        };
+        let to = info.reply_to.as_ref()?.address();
         to.route.is_explained.then(|| ExplainedTurn {
             to: *to,
-            key_index,
             elapsed: env.now().since(to.arrived),
             is_tick: false,
             steps: Vec::new(),
@@ -94,7 +89,10 @@ impl ExplainedTurn {
     }
 
     fn add_step(&mut self, event: &str, node: NodeId, detail: String) {
-        let detail = self.key_index.map(|index| prefix_key_index(index, &detail)).unwrap_or(detail);
+        let detail = match self.to.waiter {
+            Waiter::Key { index, .. } => prefix_key_index(index, &detail),
+            Waiter::Client | Waiter::Task(_) => detail,
+        };
         self.steps.push(new_step(self.elapsed, event, node, detail));
     }
 }

@@ -26,7 +26,7 @@ use super::steps::SentSteps;
 use crate::node::cluster::peers::{LaneId, MAX_QUEUED_BYTES};
 use crate::node::counters::CoordinationCounters;
 use crate::node::map::{Map, new_map};
-use crate::node::message::ReplyTo;
+use crate::node::message::ClientReply;
 use crate::node::{ControlId, to_micros};
 
 const READ_REPAIRS_PER_SECOND: u32 = 2_000;
@@ -69,7 +69,7 @@ pub(super) struct RequestInfo {
     /// chosen them.
     pub topology: Option<u64>,
     /// `None` once the outcome was sent.
-    pub reply_to: Option<ReplyTo>,
+    pub reply_to: Option<Box<ClientReply>>,
     pub keyspace: KeyspaceId,
     /// N of the keyspace.
     pub n: u8,
@@ -236,7 +236,7 @@ impl Coordinators {
     }
 
     /// Returns `None` from the second call on. The request may continue in the background.
-    pub(super) fn take_reply_address(&mut self, id: u64) -> Option<ReplyTo> {
+    pub(super) fn take_reply_address(&mut self, id: u64) -> Option<Box<ClientReply>> {
         let request = self.running.get_mut(&id)?;
         self.unanswered_bytes -= std::mem::take(&mut request.unanswered_bytes);
         request.info.reply_to.take()

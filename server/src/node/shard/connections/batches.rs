@@ -9,12 +9,13 @@ use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_ring::quorum::AckSummary;
 
+use crate::node::shard::completion::FoundObject;
 use crate::node::{ConnId, NodeEnv};
 
 /// Bounds the objects of a batch; the last object may exceed the limit.
 pub(in crate::node::shard) const MAX_BATCH_BYTES: usize = 4 << 20;
 
-pub(in crate::node::shard) type KeyResult = Result<Option<Vec<u8>>, ErrorCode>;
+pub(in crate::node::shard) type KeyResult = Result<FoundObject, ErrorCode>;
 
 /// Keys that are being read.
 pub(in crate::node::shard) struct KeyBatch {
@@ -35,8 +36,8 @@ pub(in crate::node::shard) struct KeyBatch {
 
 #[derive(Default)]
 struct RunningBatches {
-    last_id: u64,
-    batches: BTreeMap<u64, KeyBatch>,
+    last_id: u32,
+    batches: BTreeMap<u32, KeyBatch>,
     /// Sum of [`KeyBatch::bytes`].
     bytes: usize,
     /// From this sum on, further objects are dropped as "busy".
@@ -51,7 +52,7 @@ impl KeyBatches {
         KeyBatches(RefCell::new(RunningBatches { max_bytes, ..RunningBatches::default() }))
     }
 
-    pub fn start_batch(&self, conn: ConnId, indexes: Vec<u16>, deadline: Nanos) -> u64 {
+    pub fn start_batch(&self, conn: ConnId, indexes: Vec<u16>, deadline: Nanos) -> u32 {
         let batch = KeyBatch {
             conn,
             results: indexes.iter().map(|_| None).collect(),
@@ -64,7 +65,7 @@ impl KeyBatches {
             task: None,
         };
         let running = &mut *self.0.borrow_mut();
-        running.last_id += 1;
+        running.last_id = running.last_id.wrapping_add(1);
         running.batches.insert(running.last_id, batch);
         running.last_id
     }
@@ -84,7 +85,7 @@ impl KeyBatches {
         late.filter_map(|batch| batch.task.as_ref()).for_each(Waker::wake_by_ref);
     }
 
-    pub fn finish_key(&self, id: u64, index: u16, result: KeyResult, acks: Option<AckSummary>) {
+    pub fn finish_key(&self, id: u32, index: u16, result: KeyResult, acks: Option<AckSummary>) {
         let running = &mut *self.0.borrow_mut();
         let Some(batch) = running.batches.get_mut(&id) else { return };
         let Ok(at) = batch.indexes.binary_search(&index) else { return };
@@ -92,7 +93,7 @@ impl KeyBatches {
         if slot.is_some() {
             return;
         }
-        let len = result.as_ref().map_or(0, |object| object.as_ref().map_or(0, Vec::len));
+        let len = result.as_ref().map_or(0, |found| found.object.as_ref().map_or(0, Vec::len));
         let is_full =
             len > 0 && (batch.bytes >= MAX_BATCH_BYTES || running.bytes >= running.max_bytes);
         *slot = Some(if is_full { Err(ErrorCode::Busy) } else { result });
@@ -113,7 +114,7 @@ impl KeyBatches {
     }
 
     /// Takes a batch once it is complete or late; `None` if its connection has closed.
-    pub async fn wait_for_batch(&self, env: &impl NodeEnv, id: u64) -> Option<KeyBatch> {
+    pub async fn wait_for_batch(&self, env: &impl NodeEnv, id: u32) -> Option<KeyBatch> {
         poll_fn(|task| {
             let running = &mut *self.0.borrow_mut();
             let Some(batch) = running.batches.get_mut(&id) else { return Poll::Ready(None) };

@@ -209,10 +209,11 @@ impl Connection {
 
     /// Requests that are not executed yet, and replies that are not sent yet.
     pub(super) fn measure_buffers(&self) -> usize {
-        let frames = self.front_end.as_ref().map_or(0, |front_end| front_end.frames_len());
+        let requests =
+            self.front_end.as_ref().map_or(0, |front_end| front_end.count_request_bytes());
         self.input.measure_reserved()
             + self.read_ahead.bytes()
-            + frames
+            + requests
             + self.output_len()
             + self.sending_bytes
     }
@@ -314,7 +315,7 @@ impl Connection {
     /// Whether requests wait to be executed, or bytes for the rest of one.
     pub fn has_input(&self) -> bool {
         let front_end = self.front_end.as_ref();
-        !self.input.is_empty() || front_end.is_some_and(|front_end| front_end.has_frames())
+        !self.input.is_empty() || front_end.is_some_and(|front_end| front_end.has_requests())
     }
 
     /// Puts back what [`Input::take`] has taken, without its first `used` bytes.

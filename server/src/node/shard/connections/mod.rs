@@ -4,7 +4,7 @@
 //! requests `in_flight`, its `timeouts` and its client's `departure`. It also owns their logins
 //! (`access`), the results that their MULTI_GETs have collected (`batches`), the load shedder, the
 //! `monitor` and the explanations (`explain`). It admits requests and sends their replies (`reply`),
-//! also through `proxies`, and executes none. Of the store it knows only the keyspaces.
+//! also to waiting `tasks`, and executes none. Of the store it knows only the keyspaces.
 //!
 //! Invariants: a pending request counts as in flight until it has its reply or its connection
 //! closes. The buffers of all connections together are bounded, if necessary by an eviction.
@@ -20,11 +20,11 @@ mod input;
 mod known_users;
 mod monitor;
 mod pauses;
-mod proxies;
 mod read_ahead;
 mod reply;
 mod rests;
 mod table;
+mod tasks;
 mod timeouts;
 
 pub(super) use batches::{KeyBatch, KeyResult, MAX_BATCH_BYTES, combine_acks};
@@ -53,9 +53,8 @@ use batches::KeyBatches;
 use explain::Explainer;
 use monitor::CoreMonitor;
 use pauses::Pauses;
-pub(super) use proxies::PROXY_CONN;
-use proxies::Proxies;
 use table::ConnectionTable;
+use tasks::WaitingTasks;
 use timeouts::check_timeouts;
 
 pub(super) struct Connections<E: NodeEnv> {
@@ -68,7 +67,7 @@ pub(super) struct Connections<E: NodeEnv> {
     forwarded_in_flight: Cell<usize>,
     batches: KeyBatches,
     pauses: Pauses,
-    proxies: Proxies,
+    tasks: WaitingTasks,
     shedder: RefCell<LoadShedder>,
     monitor: RefCell<CoreMonitor>,
     explainer: Explainer<E>,
@@ -84,7 +83,7 @@ impl<E: NodeEnv> Connections<E> {
             forwarded_in_flight: Cell::default(),
             batches: KeyBatches::new(context.limits().max_buffered_bytes / 2),
             pauses: Pauses::default(),
-            proxies: Proxies::new(),
+            tasks: WaitingTasks::new(context.me()),
             shedder: RefCell::new(LoadShedder::new()),
             monitor: RefCell::new(CoreMonitor::new(context.env().now())),
             explainer: Explainer::new(context, keyspaces),
@@ -224,6 +223,10 @@ impl<E: NodeEnv> Connections<E> {
 
     pub fn start_forwarded(&self) {
         self.forwarded_in_flight.update(|requests| requests + 1);
+    }
+
+    pub fn tasks(&self) -> &WaitingTasks {
+        &self.tasks
     }
 
     pub fn finish_forwarded(&self) {

@@ -128,7 +128,7 @@ impl<E: NodeEnv> Connections<E> {
         let order = if is_ordered { Order::Requested } else { Order::Unordered };
         let is_first_attempt = !header.flags.contains(RequestFlags::RETRY)
             && !header.flags.contains(RequestFlags::GIVEN_TOKEN);
-        let route = Route { protocol, order, is_explained, is_first_attempt, ..Route::default() };
+        let route = Route { protocol, order, is_explained, is_first_attempt };
         (
             route,
             RequestTag {

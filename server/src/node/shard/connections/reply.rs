@@ -9,11 +9,12 @@ use coronet_net::{ErrorCode, Op, ReplyHeader};
 use super::explain::add_steps;
 use super::{Connections, MIN_LARGE_BYTES};
 use crate::node::counters::count;
+use crate::node::message::Waiter;
 use crate::node::monitor::explain::{describe_object, new_step, prefix_key_index};
 use crate::node::overload::load_shedding::QueuePosition;
 use crate::node::shard::error::{RequestError, write_error};
 use crate::node::shard::request::ReplyState;
-use crate::node::{CoreMessage, NodeEnv, PendingReply, ReplyAddress, ReplyTo};
+use crate::node::{CoreMessage, NodeEnv, PendingReply, ReplyAddress};
 
 #[cold]
 fn replace_reply(output: &mut Vec<u8>, start: usize, to: &ReplyAddress, error: &RequestError) {
@@ -50,14 +51,13 @@ impl<E: NodeEnv> Connections<E> {
     /// Writes a reply to a connection of this core. If earlier replies were larger than expected
     /// and the output has no room for a value, the client gets "busy" instead.
     pub fn finish_request(&self, to: &ReplyAddress, write: impl FnOnce(&mut Vec<u8>)) {
+        debug_assert_eq!((to.waiter, to.core), (Waiter::Client, self.context.me()));
         if to.tag.position != QueuePosition::NONE
             && let Some(queue) = self.shedder.borrow_mut().select_queue(to.op)
         {
             queue.record_reply(to.tag.position, to.arrived, self.context.env().now());
         }
-        let Some(mut conn) = self.table.get(to.conn) else {
-            return self.proxies.receive_reply(to, write);
-        };
+        let Some(mut conn) = self.table.get(to.conn) else { return };
         let start = conn.output.len();
         write(&mut conn.output);
         let bytes = conn.output.len() - start;
@@ -91,7 +91,10 @@ impl<E: NodeEnv> Connections<E> {
     }
 
     pub fn send_error(&self, reply: &PendingReply, error: &RequestError) {
-        self.send_reply(reply, |out| reply.write_error(error, out));
+        match reply.to.waiter {
+            Waiter::Task(id) => self.tasks.complete(id, error.clone().into()),
+            _ => self.send_reply(reply, |out| reply.write_error(error, out)),
+        }
     }
 
     /// Appends the reply of another core to a connection of this core.
@@ -100,15 +103,15 @@ impl<E: NodeEnv> Connections<E> {
     }
 
     /// Adds the step of a key of a MULTI_GET that this core has read without a coordinator.
-    pub fn explain_own_copy(&self, reply_to: &ReplyTo, object: Option<&[u8]>) {
-        let ReplyTo::MultiGet { index, explained: Some(to), .. } = reply_to else { return };
-        let detail = prefix_key_index(*index, &describe_object(object));
+    pub fn explain_own_copy(&self, to: &ReplyAddress, object: Option<&[u8]>) {
+        let (Waiter::Key { index, .. }, true) = (to.waiter, to.route.is_explained) else { return };
+        let detail = prefix_key_index(index, &describe_object(object));
         let elapsed = self.context.env().now().since(to.arrived);
         let steps = vec![new_step(elapsed, "local", self.context.config().node_id, detail)];
         match to.core == self.context.me() {
             true => self.add_explained_steps(to, steps),
             false => {
-                self.context.env().send(to.core, CoreMessage::ExplainedSteps { to: **to, steps })
+                self.context.env().send(to.core, CoreMessage::ExplainedSteps { to: *to, steps })
             }
         }
     }

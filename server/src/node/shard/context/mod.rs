@@ -11,8 +11,8 @@ mod contention;
 mod quorums;
 
 pub(super) use quorums::{
-    DEFAULT_REQUEST_TIMEOUT, HEDGE_DELAY, QuorumDefaults, READ_FAILOVER_DELAY, ReadPath, WritePath,
-    compute_deadline, postpone_failover,
+    DEFAULT_REQUEST_TIMEOUT, HEDGE_DELAY, QuorumDefaults, READ_FAILOVER_DELAY, compute_deadline,
+    postpone_failover,
 };
 
 use std::cell::{Cell, Ref, RefCell};

@@ -7,8 +7,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::{ErrorCode, Quorum, RequestHeader};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::coordinate::put::PutCoordinator;
-use coronet_ring::quorum::{QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::quorum::{QuorumSize, ReplicaSet};
 use coronet_ring::rpc::PutOptions;
 use coronet_ring::{Replication, Subpartition};
 
@@ -32,28 +31,6 @@ pub(in crate::node::shard) fn postpone_failover(get: &mut GetRequest, wait: Dura
     let latest = to_micros(now).midpoint(get.deadline);
     let at = to_micros(now.after(3 * wait)).max(to_micros(now).midpoint(latest)).min(latest);
     (get.hedge_at, get.failover_at) = (get.hedge_at.max(at), get.failover_at.max(at));
-}
-
-/// How this core takes part in a read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::node::shard) enum ReadPath {
-    /// The local copy is enough.
-    Alone,
-    /// The local copy is one of several that the read needs.
-    First,
-    /// This node is not a replica, or is an incomplete one.
-    Remote,
-}
-
-/// How this core takes part in a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::node::shard) enum WritePath {
-    /// There is no other replica.
-    Alone,
-    /// This node is the issuing replica.
-    First,
-    /// The coordinator chooses the issuing replica, or refuses the write.
-    Remote,
 }
 
 /// What a keyspace prescribes for requests that name no quorum.
@@ -179,40 +156,12 @@ impl<E: NodeEnv> Context<E> {
         let text = describe_missing_nodes(self.replica_sets.borrow().missing_nodes());
         RequestError::new(ErrorCode::NotEnoughReplicas, text)
     }
-
-    pub fn choose_read_path(&self, request: &GetRequest, replicas: &ReplicaSet) -> ReadPath {
-        let nodes = &replicas.replicas;
-        if !self.replica_sets.borrow().contains_me(replicas) {
-            return ReadPath::Remote;
-        }
-        // A sloppy read also goes to the fallbacks of unreachable replicas.
-        let is_complete = request.mode == QuorumMode::Strict || nodes.iter().all(|peer| peer.alive);
-        let is_enough =
-            request.quorum.count_awaited(nodes.len(), nodes.len()) == Some(1) && is_complete;
-        match is_enough && (!request.monotonic || (nodes.len() == 1 && replicas.moving.is_empty()))
-        {
-            true => ReadPath::Alone,
-            false => ReadPath::First,
-        }
-    }
-
-    pub fn choose_write_path(&self, options: &PutOptions, replicas: &ReplicaSet) -> WritePath {
-        let sets = self.replica_sets.borrow();
-        if !sets.contains_me(replicas) || !PutCoordinator::can_succeed(options, replicas) {
-            return WritePath::Remote;
-        }
-        match replicas.replicas.len() {
-            1 if replicas.moving.is_empty() => WritePath::Alone,
-            // Once this core has applied a write, the overloaded control core could no longer
-            // refuse it.
-            _ if sets.view().is_overloaded => WritePath::Remote,
-            _ => WritePath::First,
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use coronet_ring::quorum::QuorumMode;
+
     use super::*;
 
     #[test]

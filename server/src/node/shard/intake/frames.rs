@@ -1,14 +1,16 @@
-//! Cuts frames from received bytes and executes them: pipelining, prefetching, HELLO.
+//! Executes the requests of a connection, from frames or from a front end: pipelining, prefetching, HELLO.
 
+use coronet_front_end::RequestQueue;
 use coronet_lsm::PrefetchedGroup;
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::{Hello, HelloReply, Request, negotiate_version};
+use coronet_net::codec::{DecodeError, Hello, HelloReply, Request, negotiate_version};
+use coronet_net::frame::HEADER_BYTES;
 use coronet_net::limits::PRE_HELLO_MAX_FRAME_BYTES;
 use coronet_net::{
-    ErrorCode, FrameError, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader,
-    RequestFrame, Status,
+    ErrorCode, FrameError, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFrame,
+    RequestHeader, Status,
 };
-use coronet_ring::{KeyspaceId, key_hash};
+use coronet_ring::{KeyspaceId, Token, key_hash};
 
 use super::Intake;
 use crate::node::counters::count;
@@ -26,27 +28,26 @@ const MAX_GROUP_REQUESTS: usize = 16;
 /// Bytes of a reply beyond the stored object.
 const REPLY_OVERHEAD_BYTES: u32 = 64 << 10;
 
-struct ReceivedFrame<'a> {
-    frame: RequestFrame<'a>,
-    /// The encoded frame, for forwarding to another core.
-    bytes: &'a [u8],
+struct ReceivedRequest<'a> {
+    header: RequestHeader,
+    token: Option<&'a Token>,
+    /// With the selection of a GET.
+    body: Result<(Request<'a>, &'a [u8]), DecodeError>,
+    /// Its length, with the header.
+    bytes: usize,
 }
 
-/// Up to 16 frames from the front of a stream.
-struct ParsedGroup<'a> {
-    slots: &'a [Option<ReceivedFrame<'a>>],
-    end: GroupEnd,
-}
-
-impl<'a> ParsedGroup<'a> {
-    fn frames(&self) -> impl Iterator<Item = &ReceivedFrame<'a>> {
-        self.slots.iter().map_while(Option::as_ref)
-    }
-
-    fn has_several_frames(&self) -> bool {
-        self.slots.len() > 1
+impl<'a> ReceivedRequest<'a> {
+    fn find_prefetch_key(&self) -> Option<&'a [u8]> {
+        let is_wanted =
+            self.header.keyspace == KeyspaceId::DEFAULT && self.header.op != Op::Restore;
+        self.body.as_ref().ok().filter(|_| is_wanted)?.0.key()
     }
 }
+
+/// Requests from the front of a connection's input. It is on the stack, so that a GET from memory
+/// allocates nothing.
+type Group<'a> = [Option<ReceivedRequest<'a>>];
 
 /// Why a group has no further frame.
 enum GroupEnd {
@@ -73,34 +74,14 @@ impl<E: NodeEnv> Intake<E> {
             && at < bytes.len()
             && !partial
         {
-            // On the stack, so that a GET from memory allocates nothing.
             let slots = &mut [const { None }; MAX_GROUP_REQUESTS];
-            let group = self.parse_group(conn, &bytes[at..], slots);
-            // Prefetches for refused reads took 16 % of the CPU time in `perf/overload`.
-            let is_worth_prefetching =
-                group.has_several_frames() && !self.connections.is_shedding();
-            let prefetched = is_worth_prefetching.then(|| self.prefetch_group(&group));
-            for (n, received) in group.frames().enumerate() {
-                if !conn.can_accept_requests(self.connections.table().current_limits()) {
-                    break;
-                }
-                if let Some(core) = self.find_requested_core(conn, &received.frame) {
-                    // The HELLO stays in the input: the other core replies to it.
-                    conn.hand_over = Some(core);
-                    break;
-                }
-                at += received.bytes.len();
-                count(&self.context.counters().requests);
-                if let Some(prefetched) = &prefetched {
-                    self.engine.prefetch_next(prefetched, n);
-                }
-                self.execute_frame(conn, id, received, now);
-            }
+            let (count, end) = self.parse_group(conn, &bytes[at..], slots);
+            at += self.execute_group(conn, id, &slots[..count], now).1;
             // The group may not be used up: its end does not matter yet.
             if !conn.can_accept_requests(self.connections.table().current_limits()) {
                 break;
             }
-            match group.end {
+            match end {
                 GroupEnd::Complete => {}
                 GroupEnd::Partial => partial = true,
                 GroupEnd::Invalid(error) => at += self.reject_frame(conn, &error),
@@ -114,21 +95,81 @@ impl<E: NodeEnv> Intake<E> {
         at
     }
 
+    /// Like [`Self::execute_frames`], for the requests of a front end. Returns how many were taken.
+    pub(super) fn execute_queue(
+        &self,
+        conn: &mut Connection,
+        id: ConnId,
+        queue: &RequestQueue,
+        now: Nanos,
+    ) -> usize {
+        let (mut requests, mut taken) = (queue.iter(), 0);
+        while taken < queue.len() {
+            let slots = &mut [const { None }; MAX_GROUP_REQUESTS];
+            let count = MAX_GROUP_REQUESTS.min(queue.len() - taken);
+            for (slot, request) in slots.iter_mut().zip(&mut requests) {
+                *slot = Some(ReceivedRequest {
+                    header: request.packed.header,
+                    token: request.packed.token.as_ref(),
+                    body: request.unpack(self.context.wire_limits()),
+                    bytes: HEADER_BYTES + request.content.len(),
+                });
+            }
+            let (executed, _) = self.execute_group(conn, id, &slots[..count], now);
+            taken += executed;
+            if executed < count {
+                return taken;
+            }
+        }
+        if taken > 0 && conn.read_ahead.is_off() {
+            conn.holdup.record_empty_input();
+        }
+        taken
+    }
+
+    /// Executes the first requests while the connection accepts them. Returns their number and length.
+    fn execute_group(
+        &self,
+        conn: &mut Connection,
+        id: ConnId,
+        group: &Group<'_>,
+        now: Nanos,
+    ) -> (usize, usize) {
+        // Prefetches for refused reads took 16 % of the CPU time in `perf/overload`.
+        let is_worth_prefetching = group.len() > 1 && !self.connections.is_shedding();
+        let prefetched = is_worth_prefetching.then(|| self.prefetch_group(group));
+        let (mut executed, mut bytes) = (0, 0);
+        for received in group.iter().flatten() {
+            if !conn.can_accept_requests(self.connections.table().current_limits()) {
+                break;
+            }
+            if let Some(core) = self.find_requested_core(conn, received) {
+                // The HELLO stays in the input: the other core replies to it.
+                conn.hand_over = Some(core);
+                break;
+            }
+            count(&self.context.counters().requests);
+            if let Some(prefetched) = &prefetched {
+                self.engine.prefetch_next(prefetched, executed);
+            }
+            self.execute_request(conn, id, received, now);
+            (executed, bytes) = (executed + 1, bytes + received.bytes);
+        }
+        (executed, bytes)
+    }
+
+    /// Returns how many slots it has filled.
     fn parse_group<'a>(
         &self,
         conn: &Connection,
         bytes: &'a [u8],
-        slots: &'a mut [Option<ReceivedFrame<'a>>; MAX_GROUP_REQUESTS],
-    ) -> ParsedGroup<'a> {
+        slots: &mut Group<'a>,
+    ) -> (usize, GroupEnd) {
         // HELLO is parsed alone: it decides on the limit of the next frame.
         let (max_bytes, max_frames) = if conn.has_greeted {
             (self.context.wire_limits().max_frame, MAX_GROUP_REQUESTS)
         } else {
             (PRE_HELLO_MAX_FRAME_BYTES, 1)
-        };
-        let source = match conn.front_end {
-            Some(_) => FrameSource::ThisProcess,
-            None => FrameSource::Network,
         };
         let mut count = 0;
         let mut free_slots = slots[..max_frames].iter_mut();
@@ -137,26 +178,28 @@ impl<E: NodeEnv> Intake<E> {
             let Some(slot) = free_slots.next().filter(|_| at < bytes.len()) else {
                 break GroupEnd::Complete;
             };
-            match RequestFrame::parse_from(source, &bytes[at..], max_bytes) {
+            match RequestFrame::parse(&bytes[at..], max_bytes) {
                 Ok(ParseOutcome::Incomplete { .. }) => break GroupEnd::Partial,
                 Ok(ParseOutcome::Frame { frame, consumed }) => {
-                    *slot = Some(ReceivedFrame { frame, bytes: &bytes[at..at + consumed] });
+                    let body = Request::decode_with_selection(&frame, self.context.wire_limits());
+                    let (header, token) = (frame.header, frame.token);
+                    *slot = Some(ReceivedRequest { header, token, body, bytes: consumed });
                     at += consumed;
                     count += 1;
                 }
                 Err(error) => break GroupEnd::Invalid(error),
             }
         };
-        ParsedGroup { slots: &slots[..count], end }
+        (count, end)
     }
 
     /// Prefetches memory for the single-key requests of a group in the default keyspace.
-    fn prefetch_group(&self, group: &ParsedGroup<'_>) -> PrefetchedGroup {
+    fn prefetch_group(&self, group: &Group<'_>) -> PrefetchedGroup {
         let buffer = &mut *self.prefetch_keys.borrow_mut();
         buffer.clear();
         let mut ends = [0; MAX_GROUP_REQUESTS];
-        for (received, end) in group.frames().zip(&mut ends) {
-            if let Some(key) = self.find_prefetch_key(&received.frame) {
+        for (received, end) in group.iter().flatten().zip(&mut ends) {
+            if let Some(key) = received.find_prefetch_key() {
                 let partition = self.context.partition_map().partition_of_hash(key_hash(key));
                 if self.context.partition_map().core_of(partition) == self.context.me() {
                     write_engine_key(partition, key, buffer);
@@ -166,23 +209,15 @@ impl<E: NodeEnv> Intake<E> {
         }
         let mut start = 0;
         let mut keys = [&[][..]; MAX_GROUP_REQUESTS];
-        for (key, end) in keys.iter_mut().zip(&ends[..group.slots.len()]) {
+        for (key, end) in keys.iter_mut().zip(&ends[..group.len()]) {
             *key = &buffer[start..*end];
             start = *end;
         }
-        let keys = &keys[..group.slots.len()];
-        match group.frames().all(|received| received.frame.header.op == Op::Put) {
+        let keys = &keys[..group.len()];
+        match group.iter().flatten().all(|received| received.header.op == Op::Put) {
             true => self.engine.prefetch_heads(keys),
             false => self.engine.prefetch(keys),
         }
-    }
-
-    fn find_prefetch_key<'a>(&self, frame: &RequestFrame<'a>) -> Option<&'a [u8]> {
-        let has_one_key = matches!(frame.header.op, Op::Get | Op::Put | Op::Delete | Op::Mutate);
-        if !has_one_key || frame.header.keyspace != KeyspaceId::DEFAULT {
-            return None;
-        }
-        Request::decode(frame, self.context.wire_limits()).ok()?.key()
     }
 
     /// Replies to an invalid frame. Returns its length if the stream can be read after it;
@@ -202,72 +237,75 @@ impl<E: NodeEnv> Intake<E> {
     }
 
     /// The core that the first HELLO requests, unless it is this one.
-    fn find_requested_core(&self, conn: &Connection, frame: &RequestFrame<'_>) -> Option<CoreId> {
-        if conn.has_greeted || frame.header.op != Op::Hello {
+    fn find_requested_core(
+        &self,
+        conn: &Connection,
+        received: &ReceivedRequest<'_>,
+    ) -> Option<CoreId> {
+        let (false, Ok((Request::Hello(hello), _))) = (conn.has_greeted, &received.body) else {
             return None;
-        }
-        let requested = Hello::decode(frame.body).ok()?.wanted_core;
+        };
+        let requested = hello.wanted_core;
         (requested != self.context.me() && requested.0 < self.context.config().cores)
             .then_some(requested)
     }
 
-    fn execute_frame(
+    fn execute_request(
         &self,
         conn: &mut Connection,
         id: ConnId,
-        received: &ReceivedFrame<'_>,
+        received: &ReceivedRequest<'_>,
         now: Nanos,
     ) {
-        let frame = &received.frame;
-        conn.last_request_id = frame.header.request_id;
+        let ReceivedRequest { ref header, token, bytes, .. } = *received;
+        conn.last_request_id = header.request_id;
         let reply_to = ReplyAddress {
             core: self.context.me(),
             conn: id,
-            request_id: frame.header.request_id,
-            op: frame.header.op.to_u8(),
+            request_id: header.request_id,
+            op: header.op.to_u8(),
             arrived: conn.input.arrived(),
-            cost: conn.in_flight.estimate_cost(&frame.header, received.bytes.len()),
+            cost: conn.in_flight.estimate_cost(header, bytes),
+            waiter: Default::default(),
             route: Default::default(),
             tag: RequestTag::default(),
         };
-        let deadline_us = frame.header.deadline_us;
+        let deadline_us = header.deadline_us;
         let mut reply = self.context.new_reply(reply_to, deadline_us);
-        let is_admitted_upload = received.bytes.len() == conn.input.upload_bytes();
+        let is_admitted_upload = bytes == conn.input.upload_bytes();
         if !is_admitted_upload
             && conn.try_refuse_held_up(self.connections.table().current_limits(), deadline_us)
         {
             count(&self.context.counters().requests_shed);
             return reply.write_error(&RequestError::overloaded(), &mut conn.output);
         }
-        if !conn.has_greeted && !matches!(frame.header.op, Op::Hello | Op::Ping) {
+        if !conn.has_greeted && !matches!(header.op, Op::Hello | Op::Ping) {
             count(&self.context.counters().protocol_errors);
             let error =
                 RequestError::new(ErrorCode::HelloRequired, "the first request must be HELLO");
             conn.is_closing |= conn.is_anonymous();
             return reply.write_error(&error, &mut conn.output);
         }
-        if frame.header.op.is_write() && conn.is_client_gone(now) {
+        if header.op.is_write() && conn.is_client_gone(now) {
             return reply.write_error(&RequestError::client_gone(), &mut conn.output);
         }
-        match Request::decode(frame, self.context.wire_limits()) {
-            Err(error) => {
+        match received.body {
+            Err(ref error) => {
                 count(&self.context.counters().protocol_errors);
                 let error = RequestError::new(error.code(), error.to_string());
                 reply.write_error(&error, &mut conn.output);
                 conn.is_closing |= conn.is_anonymous();
             }
-            Ok(Request::Hello(hello)) => self.reply_to_hello(conn, &reply, &hello),
-            Ok(body) => {
-                let header = &frame.header;
+            Ok((Request::Hello(hello), _)) => self.reply_to_hello(conn, &reply, &hello),
+            Ok((body, selection)) => {
                 if let Err(error) = self.connections.authorize_request(conn, header, &body) {
                     conn.is_closing |= conn.is_anonymous();
                     return reply.write_error(&error, &mut conn.output);
                 }
-                let token = frame.token;
                 let viewer =
                     matches!(body, Request::Report(_)).then(|| self.connections.find_viewer(conn));
-                let (frame, viewer) = (received.bytes, viewer.as_ref());
-                let request = DecodedRequest { header, token, body, frame, now, viewer };
+                let viewer = viewer.as_ref();
+                let request = DecodedRequest { header, token, body, selection, bytes, now, viewer };
                 (reply.to.route, reply.to.tag) = self.connections.observe_request(conn, &request);
                 let start = conn.output.len();
                 conn.holdup.deadline_us = 0;

@@ -1,4 +1,4 @@
-//! Connections of HTTP and Redis clients, which a [`FrontEnd`] translates to the binary protocol.
+//! Connections of HTTP and Redis clients, whose requests a [`FrontEnd`] decodes.
 
 use coronet_front_end::script::NodeScripts;
 use coronet_front_end::view::Topic;
@@ -51,7 +51,7 @@ impl<E: NodeEnv> Intake<E> {
         while conn.can_accept_translated(self.connections.table().current_limits()) {
             let can_accept_input = conn.can_accept_input(self.connections.table().current_limits());
             let Some(front_end) = &mut conn.front_end else { break };
-            if !front_end.has_frames() {
+            if !front_end.has_requests() {
                 if !can_accept_input {
                     break;
                 }
@@ -85,11 +85,11 @@ impl<E: NodeEnv> Intake<E> {
                     },
                 );
                 at += used;
-                if used == 0 && !front_end.has_frames() {
+                if used == 0 && !front_end.has_requests() {
                     break;
                 }
             }
-            let frames = front_end.take_frames();
+            let requests = front_end.take_requests();
             if front_end.is_streaming() {
                 conn.input.restart_deadlines(now);
             }
@@ -98,10 +98,10 @@ impl<E: NodeEnv> Intake<E> {
             if shares_buffer {
                 std::mem::swap(&mut conn.output, &mut self.replies.borrow_mut());
             }
-            let used = self.execute_frames(conn, id, &frames, now);
-            let is_stuck = used == 0 && !frames.is_empty();
+            let taken = self.execute_queue(conn, id, &requests, now);
+            let is_stuck = taken == 0 && !requests.is_empty();
             if let Some(front_end) = &mut conn.front_end {
-                front_end.return_frames(frames, used);
+                front_end.return_requests(requests, taken);
             }
             // A request may wait for one of these replies.
             conn.translate_replies(self.engine.wall_micros_at(now));

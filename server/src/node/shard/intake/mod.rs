@@ -1,7 +1,7 @@
 //! From the bytes of a connection to executed requests, and from its output to the shell.
 //!
-//! [`Intake`] cuts `frames` from the input, through a `front_end` for HTTP and Redis clients,
-//! replies to HELLO and passes the other requests on. It owns the policy for old clients and two
+//! [`Intake`] decodes the `frames` of the input, or lets a `front_end` decode HTTP and Redis.
+//! It replies to HELLO and passes the other requests on. It owns the policy for old clients and two
 //! reused buffers. It admits large requests by their length (`uploads`), and detects `floods`.
 //! After a start, [`Startup`] holds requests back until the node can serve them. After one of the
 //! core's `stalls`, it closes the connections whose requests it cannot date.

@@ -2,35 +2,23 @@
 
 use std::rc::Rc;
 
-use crate::node::request::Order;
-use coronet_net::codec::{DeleteBody, PutBody, Request, RouteReply};
-use coronet_net::{
-    ErrorCode, FrameSource, FrameWriter, Op, ParseOutcome, RequestFlags, RequestFrame, Status,
-};
-use coronet_probe::{Bug, seeded};
+use coronet_net::codec::{Request, RouteReply};
+use coronet_net::{ErrorCode, FrameWriter, Status};
 
 use super::Requests;
-use super::agreed::{can_order_deletion, choose_agreement};
+use super::plan::{Pass, can_use_backlog};
 use super::router::RoutedRequest;
-use super::write::Pass;
-use crate::node::message::ReplyAddress;
+use crate::node::message::{HeldRequest, ReplyAddress};
+use crate::node::shard::connections::MIN_LARGE_BYTES;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
-use crate::node::shard::store::OpenKeyspace;
 use crate::node::{ControlMessage, NodeEnv, PendingReply};
-
-/// A write that runs a second time has had its round.
-fn can_order(request: &DecodedRequest<'_>, reply: &PendingReply) -> bool {
-    let is_write = request.header.op.is_write();
-    reply.to.route.order == Order::Unordered
-        && !seeded(if is_write { Bug::OrderedWriteIsPlain } else { Bug::OrderedReadIsPlain })
-}
 
 impl<E: NodeEnv> Requests<E> {
     /// Executes a request or sends it to the core that does. Writes the reply to `out` if the
     /// request finishes at once.
     pub fn execute_request(
-        self: &Rc<Self>,
+        &self,
         request: &DecodedRequest<'_>,
         reply: &mut PendingReply,
         out: &mut Vec<u8>,
@@ -46,7 +34,7 @@ impl<E: NodeEnv> Requests<E> {
     }
 
     fn dispatch_request(
-        self: &Rc<Self>,
+        &self,
         request: &DecodedRequest<'_>,
         reply: &mut PendingReply,
         out: &mut Vec<u8>,
@@ -59,69 +47,23 @@ impl<E: NodeEnv> Requests<E> {
         }
         self.admit_request(request, reply)?;
         let keyspace =
-            self.store.keyspaces().require_keyspace(request.header.effective_keyspace())?;
-        self.tracer.observe_request(request, &keyspace, reply);
-        if self.hold_write(request, &keyspace, reply)? {
-            return Ok(ReplyState::Pending);
-        }
-        self.route_request(request, &keyspace, reply, out)
-    }
-
-    #[inline(always)]
-    pub(super) fn route_request(
-        &self,
-        request: &DecodedRequest<'_>,
-        keyspace: &Rc<OpenKeyspace<E>>,
-        reply: &mut PendingReply,
-        out: &mut Vec<u8>,
-    ) -> Result<ReplyState, RequestError> {
+            &self.store.keyspaces().require_keyspace(request.header.effective_keyspace())?;
+        self.tracer.observe_request(request, keyspace, reply);
         match &request.body {
-            _ if reply.to.route.is_linearizable() => {
-                self.conditionals.execute(request, keyspace, reply, out)
-            }
-            Request::Get { .. }
-            | Request::Put(_)
-            | Request::Mutate(_)
-            | Request::Restore(_)
-            | Request::Delete(_)
-                if keyspace.needs_round(
-                    &self.context,
-                    request.header,
-                    reply.to.route.is_redis(),
-                ) && can_order(request, reply) =>
+            body if reply.to.route.is_linearizable()
+                && !matches!(body, Request::Get { .. } | Request::Put(_)) =>
             {
-                self.conditionals.execute(request, keyspace, reply, out)
+                let text = "only GET and PUT can have the flag LINEARIZABLE";
+                Err(RequestError::new(ErrorCode::InvalidArgument, text))
             }
             Request::Get { key } => match self.router.route_key(keyspace, key, reply) {
                 Some(key) => {
-                    let routed = RoutedRequest { request, keyspace, key };
-                    self.reads.execute_get(&routed, reply, out)
+                    self.reads.execute_get(&RoutedRequest { request, keyspace, key }, reply, out)
                 }
                 None => self.router.forward_request(request, reply),
             },
-            Request::Put(PutBody { key, .. })
-            | Request::Mutate(PutBody { key, .. })
-            | Request::Restore(PutBody { key, .. })
-            | Request::Delete(DeleteBody { key, .. }) => {
-                match self.router.route_key(keyspace, key, reply) {
-                    Some(key) => {
-                        let routed = RoutedRequest { request, keyspace, key };
-                        if request.header.flags.contains(RequestFlags::GIVEN_TOKEN)
-                            && reply.to.route.order == Order::Unordered
-                            && let Some(agreement) = choose_agreement(&self.context, &routed)
-                        {
-                            return self.conditionals.execute_mutation(&routed, reply, agreement);
-                        }
-                        if request.header.op == Op::Delete
-                            && reply.to.route.order == Order::Unordered
-                            && can_order_deletion(&self.context, &routed)
-                        {
-                            return self.conditionals.execute_deletion(&routed, reply);
-                        }
-                        self.writes.execute_write(&routed, reply, Pass::First)
-                    }
-                    None => self.router.forward_request(request, reply),
-                }
+            Request::Put(_) | Request::Mutate(_) | Request::Restore(_) | Request::Delete(_) => {
+                self.writes.execute_write(request, keyspace, reply, Pass::First)
             }
             Request::MultiGet(keys) => {
                 self.multi_gets.execute_multi_get(request, Rc::clone(keyspace), keys, reply)
@@ -180,7 +122,11 @@ impl<E: NodeEnv> Requests<E> {
         reply: &mut PendingReply,
     ) -> Result<(), RequestError> {
         self.router.check_serving(request, reply)?;
-        if self.is_large_write(request, reply) {
+        // The backlog admits a large write by its bytes.
+        if request.bytes >= MIN_LARGE_BYTES
+            && request.header.op.is_write()
+            && can_use_backlog(reply.to.route, self.context.replica_sets().member_count() > 1)
+        {
             return Ok(());
         }
         self.connections.shed_load(reply, request.now)
@@ -198,35 +144,14 @@ impl<E: NodeEnv> Requests<E> {
     }
 
     /// Executes a request that another core has forwarded.
-    pub fn execute_forwarded(self: &Rc<Self>, reply_to: ReplyAddress, bytes: &[u8]) {
-        let Ok(ParseOutcome::Frame { frame, .. }) = RequestFrame::parse_from(
-            FrameSource::ThisProcess,
-            bytes,
-            self.context.wire_limits().max_frame,
-        ) else {
-            // The other core has parsed the same bytes.
-            return self.context.env().log(
-                "a request forwarded from another core is malformed and was dropped; its client \
-                 gets no reply; report this as a bug",
-            );
-        };
-        let mut reply = self.context.new_reply(reply_to, frame.header.deadline_us);
+    pub fn execute_forwarded(&self, reply_to: ReplyAddress, held: &HeldRequest) {
+        let mut reply = self.context.new_reply(reply_to, held.packed.header.deadline_us);
         let mut output = Vec::new();
         self.connections.start_forwarded();
-        let state = match Request::decode(&frame, self.context.wire_limits()) {
-            Ok(body) => {
-                let header = &frame.header;
-                let token = frame.token;
-                let now = self.context.env().now();
-                let request =
-                    DecodedRequest { header, token, body, frame: bytes, now, viewer: None };
-                self.execute_request(&request, &mut reply, &mut output)
-            }
-            Err(error) => {
-                let error = RequestError::new(error.code(), error.to_string());
-                reply.write_error(&error, &mut output);
-                ReplyState::Written
-            }
+        let now = self.context.env().now();
+        let state = match DecodedRequest::from_held(held, self.context.wire_limits(), now) {
+            Ok(request) => self.execute_request(&request, &mut reply, &mut output),
+            Err(error) => return self.connections.send_error(&reply, &error),
         };
         if state == ReplyState::Written {
             self.connections.send_reply(&reply, |out| out.append(&mut output));

@@ -22,6 +22,7 @@ use coronet_ring::{
 use super::router::{HashedKey, Router};
 use crate::node::counters::count;
 use crate::node::message::Operation;
+use crate::node::message::{ClientReply, ReplyDetail};
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::{Context, compute_deadline};
 use crate::node::shard::error::RequestError;
@@ -139,9 +140,10 @@ impl<E: NodeEnv> Lists<E> {
             });
             reply.partition = PartitionId::NONE;
             reply.owner = CoreId::ANY;
-            let key = HashedKey::none(0);
-            let client = request.build_client_reply(keyspace, key.hash, reply);
-            self.router.start_coordinator(client.into(), keyspace, key, operation);
+            let detail =
+                ReplyDetail::Listing { keyspace: keyspace.id, prefix: list.prefix.to_vec() };
+            let client = ClientReply { detail, ..ClientReply::without_values(reply.clone()) };
+            self.router.start_coordinator(client, keyspace, HashedKey::none(0), operation);
             return Ok(ReplyState::Pending);
         }
         if reply.owner != self.context.me() {

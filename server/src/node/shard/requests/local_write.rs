@@ -11,7 +11,7 @@ use coronet_ring::causality::update::{AppliedChange, ChangeError};
 use coronet_ring::leaves::Contribution;
 use coronet_ring::rpc::{AppliedWrite, Note, PutOptions};
 
-use super::parsed_write::ParsedWrite;
+use super::key_write::KeyWrite;
 use crate::node::counters::count;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::engine_key::StoredEntry;
@@ -31,17 +31,14 @@ pub(super) struct QueuedWrite<E: NodeEnv> {
     pub scratch: Rc<RefCell<Scratch>>,
     pub keyspace: Rc<OpenKeyspace<E>>,
     pub reply: PendingReply,
-    pub write: ParsedWrite,
-    pub value: Option<Vec<u8>>,
-    /// As the client has sent it.
-    pub context: Vec<u8>,
+    pub write: KeyWrite<'static>,
     /// The bytes of the values of all such writes on this core.
     pub queued_bytes: Rc<Cell<usize>>,
 }
 
 impl<E: NodeEnv> Drop for QueuedWrite<E> {
     fn drop(&mut self) {
-        self.queued_bytes.update(|total| total - self.value.as_ref().map_or(0, Vec::len));
+        self.queued_bytes.update(|total| total - self.write.value.len());
     }
 }
 
@@ -49,9 +46,7 @@ impl<E: NodeEnv> Drop for QueuedWrite<E> {
 pub(super) struct LocalWrite<'a, E: NodeEnv> {
     pub store: &'a Store<E>,
     pub keyspace: &'a OpenKeyspace<E>,
-    pub write: &'a ParsedWrite,
-    /// `None` for a deletion.
-    pub value: Option<&'a [u8]>,
+    pub write: &'a KeyWrite<'a>,
 }
 
 /// Buffers that writes reuse, so that the hot path does not allocate.
@@ -124,7 +119,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         Scratch { key, object, stored_sum, .. }: &mut Scratch,
         compare: impl FnOnce(&KeyIssuer<'_, E>, &ObjectRef<'_>, &[u8]),
     ) -> coronet_lsm::Result<Option<Result<AppliedChange, ChangeError>>> {
-        let LocalWrite { keyspace, write, value, .. } = *self;
+        let LocalWrite { keyspace, write, .. } = *self;
         if self.store.is_key_locked(keyspace.id, key) {
             return Ok(None);
         }
@@ -139,14 +134,14 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
                 ObjectWrite::replace_decoded(self.store.engine(), key, &[], Some(&old)).stored_sum;
             let issuer =
                 KeyIssuer { dots: self.store.dots(), keyspace, entry: StoredEntry { key, stored } };
-            let applied = issuer.apply(&write.to_change(value), write.repetition, object);
+            let applied = issuer.apply(&write.to_change(), write.repetition, object);
             applied.inspect(|_| compare(&issuer, &old, object)).map(Some)
         })?;
         Ok(match read {
             CachedRead::Done(applied) => applied.transpose(),
             CachedRead::NeedsIo(_) if write.repetition.is_some() => None,
             CachedRead::NeedsIo(apply) => {
-                let head = keyspace.tree.find_head_cached(key, &write.to_change(value));
+                let head = keyspace.tree.find_head_cached(key, &write.to_change());
                 head.and_then(|head| apply(Some(&head)).transpose())
             }
         })
@@ -154,7 +149,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
 
     pub(super) fn describe_replacement(&self) -> Option<Replacement> {
         let can_use_head = self.write.repetition.is_none() && self.keyspace.tree.can_have_heads();
-        can_use_head.then(|| Replacement::of_change(&self.write.to_change(self.value)))?
+        can_use_head.then(|| Replacement::of_change(&self.write.to_change()))?
     }
 
     /// Writes the object in `scratch`, the only copy, and queues the reply for the commit.
@@ -181,6 +176,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
     #[inline]
     pub(super) fn store_object(&self, scratch: &Scratch) -> coronet_lsm::Result<UncommittedWrite> {
         let object = ObjectRef::skim(&scratch.object).ok();
+        assert!(object.is_some(), "a write has built an object that cannot be read");
         let write = ObjectWrite {
             decoded: object.as_ref(),
             key: &scratch.key,
@@ -191,7 +187,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         let options =
             BatchOptions { logging: Logging::Logged, hint_for: None, durability, register: None };
         let written = self.store.write_object(self.keyspace, write, options)?;
-        self.keyspace.client_data.record_write(&scratch.key, self.value.map_or(0, <[u8]>::len));
+        self.keyspace.client_data.record_write(&scratch.key, self.write.value.len());
         Ok(written)
     }
 }
@@ -225,8 +221,7 @@ impl<E: NodeEnv> QueuedWrite<E> {
         engine_key: &[u8],
         stored: Option<&[u8]>,
     ) -> Result<Vec<u8>, RequestError> {
-        let QueuedWrite { keyspace, reply, write, value, .. } = self;
-        let value = value.as_deref();
+        let QueuedWrite { keyspace, reply, write, .. } = self;
         if reply.is_expired(store.context().env().now()) {
             count(&store.context().counters().deadline_exceeded);
             return Err(RequestError::deadline_exceeded());
@@ -236,11 +231,10 @@ impl<E: NodeEnv> QueuedWrite<E> {
         scratch.stored_sum = ObjectWrite::new(store.engine(), engine_key, &[], stored).stored_sum;
         let entry = StoredEntry { key: engine_key, stored };
         let issuer = KeyIssuer { dots: store.dots(), keyspace, entry };
-        let applied =
-            issuer.apply(&write.to_change(value), write.repetition, &mut scratch.object)?;
+        let applied = issuer.apply(&write.to_change(), write.repetition, &mut scratch.object)?;
         scratch.key.clear();
         scratch.key.extend_from_slice(engine_key);
-        let local = LocalWrite { store, keyspace: keyspace.as_ref(), write, value };
+        let local = LocalWrite { store, keyspace: keyspace.as_ref(), write };
         local.store_only_copy(scratch, &applied, reply)?;
         Ok(scratch.object.clone())
     }

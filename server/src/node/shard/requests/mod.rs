@@ -1,28 +1,28 @@
 //! Executes the requests of clients.
 //!
-//! [`Requests`] admits a request and selects its handler (`dispatch`). Each handler is a struct
-//! with its own buffers: `read`, `write`, `conditional`, `multi`, `list`, `watch`,
-//! `checkpoint_files` and `trace`. Large writes, and those of contended keys, pass the `backlog` first.
-//! The `router` passes on what this core cannot finish, to the core that owns the key or to a
-//! coordinator; a proposer gets a write as a `proposal`. The result of a coordinator or of a commit
-//! becomes a reply in `outcome`, that of a proposer in `verdict`.
+//! [`Requests`] admits a request and selects its handler (`dispatch`): `read`, `write`, `multi`,
+//! `list`, `watch`, `checkpoint_files` or `trace`. For a request on one key, the pure functions of
+//! `plan` choose the way; a write is a `key_write` on all of them. The `router` passes on what this
+//! core cannot finish: to the core that owns the key, to a coordinator or to a proposer. What comes
+//! back becomes a completion in `outcome` and `verdict`, and `replies` gives that to its waiter.
+//!
+//! Large writes and reads wait in a `key_queue`, where those of one key are combined.
 //!
 //! Invariants: a request that was accepted gets exactly one reply, unless its connection closes. A
 //! write whose commit fails or takes too long is reported "in doubt", never "failed".
 
-mod agreed;
-mod backlog;
 mod checkpoint_files;
-mod conditional;
 mod dispatch;
+mod key_queue;
+mod key_write;
 mod list;
 mod local_write;
 mod multi;
 mod outcome;
 mod pace;
-mod parsed_write;
-mod proposal;
+mod plan;
 mod read;
+mod replies;
 mod router;
 mod trace;
 mod verdict;
@@ -30,9 +30,11 @@ mod watch;
 mod write;
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use coronet_front_end::KeyOrder;
 use coronet_lsm::env::Nanos;
+use coronet_net::Quorum;
 use coronet_ring::KeyspaceId;
 
 use crate::node::NodeEnv;
@@ -42,12 +44,11 @@ use crate::node::shard::connections::Connections;
 use crate::node::shard::context::Context;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::store::Store;
-use backlog::Backlog;
 use checkpoint_files::CheckpointFiles;
-use conditional::Conditionals;
 use list::Lists;
 use multi::MultiGets;
 use read::Reads;
+use replies::Replies;
 use router::Router;
 use trace::Tracer;
 use watch::Watches;
@@ -58,10 +59,9 @@ pub(super) struct Requests<E: NodeEnv> {
     store: Rc<Store<E>>,
     connections: Rc<Connections<E>>,
     router: Rc<Router<E>>,
-    backlog: Backlog,
+    replies: Rc<Replies<E>>,
     reads: Rc<Reads<E>>,
     writes: Rc<Writes<E>>,
-    conditionals: Rc<Conditionals<E>>,
     multi_gets: Rc<MultiGets<E>>,
     lists: Rc<Lists<E>>,
     watches: Watches<E>,
@@ -76,26 +76,52 @@ impl<E: NodeEnv> Requests<E> {
         connections: &Rc<Connections<E>>,
     ) -> Self {
         let router = Rc::new(Router::new(context, store, connections));
-        let reads = Rc::new(Reads::new(context, store, connections, &router));
+        let replies = Rc::new(Replies::new(context, store.engine(), connections));
+        let reads = Rc::new(Reads::new(context, store, connections, &router, &replies));
         Requests {
             context: Rc::clone(context),
             store: Rc::clone(store),
             connections: Rc::clone(connections),
-            writes: Rc::new(Writes::new(context, store, connections, &router)),
-            conditionals: Rc::new(Conditionals::new(context, store, &router, &reads)),
-            multi_gets: Rc::new(MultiGets::new(context, store, connections, &router, &reads)),
+            writes: Rc::new(Writes::new(context, store, connections, &router, &replies)),
+            multi_gets: Rc::new(MultiGets::new(
+                context,
+                store,
+                connections,
+                &router,
+                (&reads, &replies),
+            )),
             lists: Rc::new(Lists::new(context, store.engine(), connections, &router)),
-            watches: Watches::new(context, store, &router, &reads),
+            watches: Watches::new(context, store, &router),
             checkpoint_files: Rc::new(CheckpointFiles::new(context, store, connections)),
             tracer: Rc::new(Tracer::new(context, store)),
-            backlog: Backlog::new(context.limits()),
             router,
+            replies,
             reads,
         }
     }
 
-    pub fn find_key_order(&self, keyspace: KeyspaceId) -> Option<KeyOrder> {
-        self.conditionals.find_key_order(keyspace)
+    /// `None` if the Redis commands of the keyspace must succeed without a majority.
+    pub fn find_key_order(&self, id: KeyspaceId) -> Option<KeyOrder> {
+        let keyspace = self.store.keyspaces().get(id)?;
+        let is_ordered = self.context.is_alone()
+            || keyspace.is_linearizable(&self.context)
+            || keyspace.can_order_redis(&self.context, Quorum::DEFAULT);
+        let replicas = self.context.count_replicas(keyspace.replication());
+        let required = keyspace.quorum_defaults().to_write_quorum().count_required(replicas);
+        let above_majority = required.filter(|count| *count > replicas / 2 + 1);
+        let w =
+            above_majority.and_then(|count| count.try_into().ok()).map_or(Quorum::MAJORITY, Quorum);
+        is_ordered.then_some(KeyOrder { w })
+    }
+
+    /// Whether a write of which only the length is known would be admitted now. The backlog of this
+    /// core stands for that of its key.
+    pub fn try_admit_upload(&self, bytes: usize, deadline_us: u32, now: Nanos) -> bool {
+        self.writes.backlog().try_admit_upload(bytes, deadline_us, now)
+    }
+
+    pub fn estimate_backlog_wait(&self) -> Duration {
+        self.writes.backlog().estimate_wait()
     }
 
     /// Whether the writes of a connection to one key are applied in the order of their frames.
@@ -109,7 +135,7 @@ impl<E: NodeEnv> Requests<E> {
     /// A request that waits for a window must be "busy" in time, however long the running ones take.
     pub fn refuse_late_requests(&self, now: Nanos) {
         let reads = self.reads.shared().take_late_reads(now);
-        for reply in self.backlog.take_late_writes(now).iter().chain(&reads) {
+        for reply in self.writes.backlog().take_late_writes(now).iter().chain(&reads) {
             count(&self.context.counters().requests_shed);
             self.connections.send_error(reply, &RequestError::overloaded());
         }

@@ -17,19 +17,21 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::quorum::AckSummary;
-use coronet_ring::rpc::operation::Verdict;
 use coronet_ring::rpc::{CoordinationError, ReplicaError};
-use coronet_ring::{Conflicts, CoreId, Subpartition, key_hash, rpc};
+use coronet_ring::{Conflicts, CoreId, Subpartition, key_hash};
 
+use super::plan::{ReadWay, plan_read};
 use super::read::Reads;
+use super::replies::Replies;
 use super::router::{HashedKey, Router};
 use crate::node::counters::count;
-use crate::node::message::{ConsensusRequest, KeyReads, Operation, ReplyTo};
+use crate::node::message::{ClientReply, KeyReads, Operation, Waiter};
+use crate::node::shard::completion::{Completion, FoundObject, Success};
 use crate::node::shard::connections::{
     Connections, KeyBatch, KeyResult, MAX_BATCH_BYTES, MAX_EXPLAINED_KEYS, combine_acks,
 };
 use crate::node::shard::context::{
-    Context, DEFAULT_REQUEST_TIMEOUT, HEDGE_DELAY, READ_FAILOVER_DELAY, ReadPath,
+    Context, DEFAULT_REQUEST_TIMEOUT, HEDGE_DELAY, READ_FAILOVER_DELAY,
 };
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::{RequestError, to_replica_error};
@@ -50,7 +52,6 @@ struct MultiGet<E: NodeEnv> {
     keyspace: Rc<OpenKeyspace<E>>,
     request: GetRequest,
     conflicts: Conflicts,
-    /// The results are verdicts in place of objects.
     is_linearizable: bool,
     keys: Vec<Vec<u8>>,
     /// Positions of the keys that have no result yet, ascending.
@@ -68,6 +69,7 @@ pub(super) struct MultiGets<E: NodeEnv> {
     connections: Rc<Connections<E>>,
     router: Rc<Router<E>>,
     reads: Rc<Reads<E>>,
+    replies: Rc<Replies<E>>,
 }
 
 impl<E: NodeEnv> MultiGets<E> {
@@ -76,7 +78,7 @@ impl<E: NodeEnv> MultiGets<E> {
         store: &Rc<Store<E>>,
         connections: &Rc<Connections<E>>,
         router: &Rc<Router<E>>,
-        reads: &Rc<Reads<E>>,
+        (reads, replies): (&Rc<Reads<E>>, &Rc<Replies<E>>),
     ) -> Self {
         MultiGets {
             context: Rc::clone(context),
@@ -84,6 +86,7 @@ impl<E: NodeEnv> MultiGets<E> {
             connections: Rc::clone(connections),
             router: Rc::clone(router),
             reads: Rc::clone(reads),
+            replies: Rc::clone(replies),
         }
     }
 
@@ -180,16 +183,8 @@ impl<E: NodeEnv> MultiGets<E> {
         for (core, keys) in by_core {
             let keyspace = multi_get.keyspace.id;
             let request = request.clone();
-            let to = &multi_get.reply.to;
-            let explained = to.route.is_explained.then(|| Box::new(*to));
-            let reads = KeyReads {
-                reply_to: self.context.me(),
-                multi_get: id,
-                keyspace,
-                request,
-                keys,
-                explained,
-            };
+            let reply = Box::new(multi_get.reply.clone());
+            let reads = KeyReads { reply, batch: id, keyspace, request, keys };
             match core == self.context.me() {
                 _ if multi_get.is_linearizable => self.start_proposers(&multi_get.keyspace, reads),
                 true => self.read_own_keys(reads),
@@ -202,22 +197,16 @@ impl<E: NodeEnv> MultiGets<E> {
     fn start_proposers(&self, keyspace: &OpenKeyspace<E>, reads: KeyReads) {
         for (index, key) in &reads.keys {
             let partition = self.context.partition_map().partition_of(key);
-            let operation = rpc::operation::Operation { n: keyspace.n, ..Default::default() };
-            self.router.start_proposer(ConsensusRequest {
-                client: Some(address_key(&reads, *index)),
-                keyspace: keyspace.id,
-                leaf: Subpartition::of_key(partition, key),
-                key: key.clone(),
-                deadline: reads.request.deadline,
-                operation,
-            });
+            let key = HashedKey { key, hash: 0, leaf: Subpartition::of_key(partition, key) };
+            let client = address_key(&reads, *index);
+            self.router.start_proposer(client, (keyspace, key), None, reads.request.deadline);
         }
     }
 
     /// Reads keys that this core owns, for the core of the connection.
     pub(super) fn read_own_keys(self: &Rc<Self>, mut reads: KeyReads) {
         let keys = std::mem::take(&mut reads.keys);
-        let KeyReads { reply_to: core, keyspace, ref request, .. } = reads;
+        let (keyspace, request, core) = (reads.keyspace, &reads.request, reads.reply.to.core);
         let address_key = |index| address_key(&reads, index);
         let Some(keyspace) = self.store.keyspaces().get(keyspace) else {
             for (index, _) in keys {
@@ -237,15 +226,13 @@ impl<E: NodeEnv> MultiGets<E> {
             let partition = self.context.partition_map().partition_of_hash(hash);
             let leaf = Subpartition::of_hash(partition, hash);
             let replicas = self.context.replicas(leaf, keyspace.replication());
-            let path = match self.store.is_incomplete(partition, &keyspace) {
-                true => ReadPath::Remote,
-                false => self.context.choose_read_path(request, &replicas),
-            };
+            let role = self.router.find_role(&keyspace, leaf, &replicas);
+            let way = plan_read(request, reply_to.address().route.order, &replicas, role);
             let hashed = HashedKey { key: &key, hash, leaf };
-            let own_copy = match path {
-                ReadPath::Remote => Ok(None),
-                ReadPath::Alone => self.reads.read_cached_copy(&keyspace, hashed, || core),
-                ReadPath::First => self
+            let own_copy = match way {
+                ReadWay::Coordinator | ReadWay::Round => Ok(None),
+                ReadWay::OwnCopy => self.reads.read_cached_copy(&keyspace, hashed, || core),
+                ReadWay::Confirmation => self
                     .reads
                     .read_cached_copy(&keyspace, hashed, || self.router.find_coordinator(hashed)),
             };
@@ -254,8 +241,8 @@ impl<E: NodeEnv> MultiGets<E> {
                 continue;
             };
             bytes += own_copy.iter().flatten().map(Vec::len).sum::<usize>();
-            match (path, own_copy) {
-                (ReadPath::Alone, own_copy) if replicas.replicas.len() == 1 => {
+            match (way, own_copy) {
+                (ReadWay::OwnCopy, own_copy) if replicas.replicas.len() == 1 => {
                     let mut engine_key = Vec::new();
                     write_engine_key(partition, &key, &mut engine_key);
                     match own_copy {
@@ -265,7 +252,7 @@ impl<E: NodeEnv> MultiGets<E> {
                         None => disk_reads.push((reply_to, engine_key)),
                     }
                 }
-                (ReadPath::Alone, Some(object)) => self.send_own_copy(reply_to, object),
+                (ReadWay::OwnCopy, Some(object)) => self.send_own_copy(reply_to, object),
                 (_, own_copy) => {
                     let operation = Operation::Get { request: request.clone(), own_copy };
                     self.router.start_coordinator(reply_to, &keyspace, hashed, operation);
@@ -284,7 +271,7 @@ impl<E: NodeEnv> MultiGets<E> {
     async fn read_keys_from_disk(
         self: &Rc<Self>,
         keyspace: &OpenKeyspace<E>,
-        mut reads: Vec<(ReplyTo, Vec<u8>)>,
+        mut reads: Vec<(ClientReply, Vec<u8>)>,
         mut bytes: usize,
     ) {
         let mut count = 4; // until the size of the objects is known
@@ -297,7 +284,9 @@ impl<E: NodeEnv> MultiGets<E> {
                 let len = object.as_ref().map_or(0, Vec::len);
                 bytes += len;
                 largest = largest.max(len);
-                if transit::has_room(self.context.env(), object.as_deref(), || reply_to.core()) {
+                if transit::has_room(self.context.env(), object.as_deref(), || {
+                    reply_to.address().core
+                }) {
                     self.send_only_copy(keyspace, &keys[at], reply_to, object);
                 } else {
                     self.refuse_key(reply_to, ReplicaError::Busy);
@@ -316,7 +305,7 @@ impl<E: NodeEnv> MultiGets<E> {
         self: &Rc<Self>,
         keyspace: &OpenKeyspace<E>,
         engine_key: &[u8],
-        reply_to: ReplyTo,
+        reply_to: ClientReply,
         object: Option<Vec<u8>>,
     ) {
         let Some(latest) =
@@ -333,39 +322,27 @@ impl<E: NodeEnv> MultiGets<E> {
         });
     }
 
-    fn send_own_copy(&self, reply_to: ReplyTo, object: Option<Vec<u8>>) {
-        self.connections.explain_own_copy(&reply_to, object.as_deref());
+    fn send_own_copy(&self, reply_to: ClientReply, object: Option<Vec<u8>>) {
+        self.connections.explain_own_copy(reply_to.address(), object.as_deref());
+        if reply_to.address().core == self.context.me() {
+            let found = Success::Read(FoundObject { object, tested_at: None });
+            return self.replies.complete(&reply_to, Completion::of_one_copy(found));
+        }
         let acks = AckSummary { acknowledgments: 1, racks: 1, ..AckSummary::default() };
         self.send_outcome(reply_to, RequestOutcome::Read { object, acks });
     }
 
-    fn refuse_key(&self, reply_to: ReplyTo, error: ReplicaError) {
+    fn refuse_key(&self, reply_to: ClientReply, error: ReplicaError) {
         let error = CoordinationError::Refused(error);
+        if reply_to.address().core == self.context.me() {
+            return self.replies.complete(&reply_to, RequestError::from(&error).into());
+        }
         self.send_outcome(reply_to, RequestOutcome::Failed(error));
     }
 
-    fn send_outcome(&self, reply_to: ReplyTo, outcome: RequestOutcome) {
-        match reply_to {
-            ReplyTo::MultiGet { core, multi_get, index, .. } if core == self.context.me() => {
-                self.on_key_read(multi_get, index, outcome);
-            }
-            reply_to => {
-                self.context
-                    .env()
-                    .send(reply_to.core(), CoreMessage::Outcome { reply_to, outcome });
-            }
-        }
-    }
-
-    pub(super) fn on_key_read(&self, multi_get: u64, index: u16, outcome: RequestOutcome) {
-        let (result, acks) = match outcome {
-            RequestOutcome::Read { object, acks } => (Ok(object), Some(acks)),
-            RequestOutcome::Failed(error) => (Err(RequestError::from(&error).code), None),
-            RequestOutcome::Written { .. }
-            | RequestOutcome::Page(_)
-            | RequestOutcome::Changes(_) => (Err(ErrorCode::Internal), None),
-        };
-        self.connections.batches().finish_key(multi_get, index, result, acks);
+    fn send_outcome(&self, reply_to: ClientReply, outcome: RequestOutcome) {
+        let core = reply_to.address().core;
+        self.context.env().send(core, CoreMessage::Outcome { reply_to: reply_to.into(), outcome });
     }
 
     /// Writes frames flagged MORE; false if the connection has closed.
@@ -384,24 +361,17 @@ impl<E: NodeEnv> MultiGets<E> {
                 && let Some((index, result)) = results.next()
             {
                 match result {
-                    Some(Ok(object)) => {
+                    Some(Ok(found)) => {
                         let key = &multi_get.keys[usize::from(*index)];
                         let hash = multi_get.keyspace.id.bind_hash(key_hash(key));
-                        let view = self.reads.build_object_view(
+                        let view = self.replies.build_object_view(
                             &multi_get.reply,
                             hash,
                             multi_get.conflicts,
                             multi_get.read_at,
                         );
-                        let object = object.as_deref();
-                        if !multi_get.is_linearizable {
-                            view.write_result(&mut writer, *index, object);
-                        } else if let Some(verdict) = object.and_then(Verdict::decode) {
-                            let view = ObjectView { now: verdict.tested_at, ..view };
-                            view.write_result(&mut writer, *index, verdict.found.as_deref());
-                        } else {
-                            writer.push_error(*index, ErrorCode::Corruption);
-                        }
+                        let view = ObjectView { now: found.tested_at.unwrap_or(view.now), ..view };
+                        view.write_result(&mut writer, *index, found.object.as_deref());
                     }
                     Some(Err(code)) => writer.push_error(*index, *code),
                     None => writer.push_error(*index, ErrorCode::DeadlineExceeded),
@@ -436,9 +406,11 @@ impl<E: NodeEnv> MultiGet<E> {
     }
 }
 
-fn address_key(reads: &KeyReads, index: u16) -> ReplyTo {
-    let explained = reads.explained.clone().filter(|_| usize::from(index) < MAX_EXPLAINED_KEYS);
-    ReplyTo::MultiGet { core: reads.reply_to, multi_get: reads.multi_get, index, explained }
+fn address_key(reads: &KeyReads, index: u16) -> ClientReply {
+    let mut reply = PendingReply::clone(&reads.reply);
+    reply.to.waiter = Waiter::Key { batch: reads.batch, index };
+    reply.to.route.is_explained &= usize::from(index) < MAX_EXPLAINED_KEYS;
+    ClientReply::without_values(reply)
 }
 
 fn is_busy(result: &Option<KeyResult>) -> bool {

@@ -4,11 +4,15 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 
-use super::backlog::measure_timeout;
 use crate::node::PendingReply;
+use crate::node::shard::context::DEFAULT_REQUEST_TIMEOUT;
 
 /// Weight of one request in the moving average.
 const SAMPLE_WEIGHT: f64 = 1.0 / 8.0;
+
+pub(super) fn measure_timeout(reply: &PendingReply) -> Duration {
+    reply.deadline.map_or(DEFAULT_REQUEST_TIMEOUT, |deadline| deadline.since(reply.to.arrived))
+}
 
 #[derive(Default)]
 pub(super) struct Pace {

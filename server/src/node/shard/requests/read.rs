@@ -9,42 +9,37 @@
 
 mod shared;
 
-pub(super) use shared::SHARED_CONN;
-
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use crate::node::overload::transit;
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_net::codec::GetReplyWriter;
-use coronet_net::{FrameWriter, ReplyHeader, Status};
+use coronet_net::Status;
 use coronet_probe::{Bug, seeded};
+use coronet_ring::ObjectRef;
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::data_types::{ExcerptCutter, Selection};
 use coronet_ring::quorum::{QuorumMode, QuorumSize, ReplicaSet};
-use coronet_ring::{Conflicts, ObjectRef};
 use futures_util::future::{Either, select};
 
 use self::shared::SharedReads;
+use super::plan::{ReadWay, plan_read, refuse_racks};
+use super::replies::{Replies, write_reply};
 use super::router::{HashedKey, KeyTarget, RoutedRequest, Router};
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, FastGet, FastOperation, MAX_RECORD_BYTES, Operation};
+use crate::node::overload::transit;
+use crate::node::request::Order;
 use crate::node::shard::connections::{Connections, MIN_LARGE_BYTES};
-use crate::node::shard::context::{Context, READ_FAILOVER_DELAY, ReadPath, postpone_failover};
+use crate::node::shard::context::{Context, READ_FAILOVER_DELAY, postpone_failover};
 use crate::node::shard::engine_key::{to_leaf, to_user_key, write_engine_key};
 use crate::node::shard::error::RequestError;
-use crate::node::shard::object_view::{ObjectView, resolve_conflict_policy};
+use crate::node::shard::object_view::resolve_conflict_policy;
 use crate::node::shard::request::ReplyState;
 use crate::node::shard::store::{OpenKeyspace, Store};
 use crate::node::task_pool::{Job, TaskPool};
 use crate::node::{CoreId, NodeEnv, PendingReply, to_nanos};
 
-/// Per data core: the indexes of about 15 million members.
-const MAX_ENTRY_INDEX_BYTES: usize = 4 << 20;
-/// A smaller object is decoded whole.
-const MIN_CUT_BYTES: usize = 1 << 10;
 /// On the fast path. An excerpt has the receipts of all concurrent siblings.
 const MAX_EXCERPT_BYTES: usize = 4 * MAX_RECORD_BYTES;
 
@@ -71,9 +66,9 @@ pub(super) struct Reads<E: NodeEnv> {
     store: Rc<Store<E>>,
     connections: Rc<Connections<E>>,
     router: Rc<Router<E>>,
+    replies: Rc<Replies<E>>,
     /// Reused, so that a read from memory does not allocate.
     engine_key: RefCell<Vec<u8>>,
-    cutter: RefCell<ExcerptCutter>,
     shared: SharedReads<E>,
     disk_reads: TaskPool<DiskRead<E>>,
 }
@@ -84,14 +79,15 @@ impl<E: NodeEnv> Reads<E> {
         store: &Rc<Store<E>>,
         connections: &Rc<Connections<E>>,
         router: &Rc<Router<E>>,
+        replies: &Rc<Replies<E>>,
     ) -> Self {
         Reads {
             context: Rc::clone(context),
             store: Rc::clone(store),
             connections: Rc::clone(connections),
             router: Rc::clone(router),
+            replies: Rc::clone(replies),
             engine_key: RefCell::default(),
-            cutter: RefCell::new(ExcerptCutter::new(MAX_ENTRY_INDEX_BYTES)),
             shared: SharedReads::new(),
             disk_reads: TaskPool::new(),
         }
@@ -101,49 +97,20 @@ impl<E: NodeEnv> Reads<E> {
         &self.shared
     }
 
-    /// `hash` covers key and keyspace.
-    pub(super) fn build_object_view(
-        &self,
-        reply: &PendingReply,
-        hash: u64,
-        conflicts: Conflicts,
-        now: Nanos,
-    ) -> ObjectView {
-        let now = self.store.engine().wall_micros_at(now) / 1000;
-        ObjectView {
-            hash,
-            context_secret: self.context.config().context_secret,
-            conflicts,
-            now,
-            is_redis: reply.to.route.is_redis(),
-            has_peers: self.context.has_peers(),
-        }
-    }
-
-    /// `None` if the reply is made from the whole object. `hash` covers key and keyspace.
-    #[inline(always)]
-    pub(super) fn cut_excerpt(
-        &self,
-        hash: u64,
-        stored: Option<&[u8]>,
-        selection: &[u8],
-    ) -> Option<Vec<u8>> {
-        let stored = stored.filter(|it| !selection.is_empty() && it.len() >= MIN_CUT_BYTES)?;
-        self.cut_large_object(hash, stored, selection)
-    }
-
-    #[inline(never)]
-    fn cut_large_object(&self, hash: u64, stored: &[u8], selection: &[u8]) -> Option<Vec<u8>> {
-        self.cutter.borrow_mut().cut(hash, stored, &Selection::decode(selection)?)
-    }
-
     pub(super) fn execute_get(
         self: &Rc<Self>,
         routed: &RoutedRequest<'_, E>,
-        reply: &PendingReply,
+        reply: &mut PendingReply,
         out: &mut Vec<u8>,
     ) -> Result<ReplyState, RequestError> {
         let RoutedRequest { request, keyspace, key } = *routed;
+        if reply.to.route.order == Order::Unordered
+            && keyspace.needs_round(&self.context, request.header, reply.to.route.is_redis())
+            && !seeded(Bug::OrderedReadIsPlain)
+        {
+            reply.to.route.order = Order::Implied;
+        }
+        let reply = &*reply;
         count(&self.context.counters().gets);
         let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;
         let mut get = self.context.build_get_request(
@@ -158,24 +125,42 @@ impl<E: NodeEnv> Reads<E> {
         if reply.to.route.is_linearizable() {
             (get.quorum, get.mode, get.monotonic) = (QuorumSize::Quorum, QuorumMode::Strict, true);
         }
-        let path = self.choose_path(keyspace, key, &get, &replicas);
-        if path != ReadPath::Alone {
-            self.start_quorum_read(routed, reply, get, path, &replicas)?;
-            return Ok(ReplyState::Pending);
+        let role = self.router.find_role(keyspace, key.leaf, &replicas);
+        match plan_read(&get, reply.to.route.order, &replicas, role) {
+            ReadWay::OwnCopy => return self.read_own_copy(routed, reply, (get, &replicas), out),
+            ReadWay::Round if request.header.consistency.racks > 1 => return Err(refuse_racks()),
+            ReadWay::Round => {
+                let client = routed.to_client_reply(reply);
+                self.router.start_proposer(client, (keyspace, key), None, get.deadline);
+            }
+            ReadWay::Confirmation => self.confirm_own_copy(routed, reply, get, &replicas)?,
+            ReadWay::Coordinator => self.read_without_copy(routed, reply, get)?,
         }
+        Ok(ReplyState::Pending)
+    }
+
+    #[inline(always)]
+    fn read_own_copy(
+        self: &Rc<Self>,
+        routed: &RoutedRequest<'_, E>,
+        reply: &PendingReply,
+        (get, replicas): (GetRequest, &ReplicaSet),
+        out: &mut Vec<u8>,
+    ) -> Result<ReplyState, RequestError> {
+        let RoutedRequest { request, keyspace, key } = *routed;
         let conflicts = resolve_conflict_policy(request.header, keyspace.conflicts);
-        let view = self.build_object_view(reply, key.hash, conflicts, request.now);
+        let view = self.replies.build_object_view(reply, key.hash, conflicts, request.now);
         let engine_key = &mut *self.engine_key.borrow_mut();
         engine_key.clear();
         write_engine_key(key.leaf.partition, key.key, engine_key);
         let start = out.len();
         let read = keyspace.tree.get_cached(engine_key, |stored| {
-            let excerpt = self.cut_excerpt(key.hash, stored, request.selection());
+            let excerpt = self.replies.cut_excerpt(key.hash, stored, request.selection);
             let stored = excerpt.as_deref().or(stored);
             let has_room = !reply.is_forwarded
                 || transit::has_room(self.context.env(), stored, || reply.to.core);
             has_room.then(|| {
-                self.check_room(reply, stored)?;
+                self.replies.check_room(reply, stored)?;
                 write_reply(reply, &reply.build_header(Status::Ok), view, stored, out)
             })
         });
@@ -187,8 +172,7 @@ impl<E: NodeEnv> Reads<E> {
                     && let Some(latest) = self.store.latest().find_live(keyspace, engine_key) =>
             {
                 out.truncate(start);
-                let (reads, client) =
-                    (Rc::clone(self), request.build_client_reply(keyspace, key.hash, reply));
+                let (reads, client) = (Rc::clone(self), routed.to_client_reply(reply));
                 let now = request.now;
                 self.context.env().spawn(TaskClass::Foreground, async move {
                     reads.reply_from_disk(&client, reads.store.latest().confirm(latest).await, now);
@@ -205,7 +189,7 @@ impl<E: NodeEnv> Reads<E> {
                     reads: Rc::clone(self),
                     keyspace: Rc::clone(keyspace),
                     engine_key: std::mem::take(engine_key),
-                    client: request.build_client_reply(keyspace, key.hash, reply),
+                    client: routed.to_client_reply(reply),
                     request: has_others.then_some(get),
                     needs_quorum: false,
                 });
@@ -215,67 +199,54 @@ impl<E: NodeEnv> Reads<E> {
     }
 
     #[inline(always)]
-    fn choose_path(
-        &self,
-        keyspace: &OpenKeyspace<E>,
-        key: HashedKey<'_>,
-        get: &GetRequest,
-        replicas: &ReplicaSet,
-    ) -> ReadPath {
-        match self.store.is_incomplete(key.leaf.partition, keyspace) {
-            true => ReadPath::Remote,
-            false => self.context.choose_read_path(get, replicas),
-        }
-    }
-
-    /// The core of a forwarded request checks when it gets the reply.
-    #[inline(always)]
-    fn check_room(&self, reply: &PendingReply, object: Option<&[u8]>) -> Result<(), RequestError> {
-        object
-            .filter(|_| !reply.is_forwarded)
-            .map_or(Ok(()), |it| self.connections.check_room(it.len()))
-    }
-
-    #[inline(always)]
     fn can_use_fast_path(&self, get: &GetRequest, reply: &PendingReply) -> bool {
         (!get.monotonic || reply.to.route.is_linearizable()) && self.context.has_fast_path(reply)
     }
 
-    fn start_quorum_read(
+    fn read_without_copy(
         self: &Rc<Self>,
         routed: &RoutedRequest<'_, E>,
         reply: &PendingReply,
         get: GetRequest,
-        path: ReadPath,
+    ) -> Result<(), RequestError> {
+        // The cost has the size of the connection's recent replies, of which an excerpt says nothing.
+        let can_be_large = reply.to.cost >= MIN_LARGE_BYTES || !routed.request.selection.is_empty();
+        if can_be_large && can_share(reply) {
+            return self.share_read(routed, reply, get);
+        }
+        let operation = Operation::Get { request: get, own_copy: None };
+        self.router.start_coordinator(
+            routed.to_client_reply(reply),
+            routed.keyspace,
+            routed.key,
+            operation,
+        );
+        Ok(())
+    }
+
+    fn confirm_own_copy(
+        self: &Rc<Self>,
+        routed: &RoutedRequest<'_, E>,
+        reply: &PendingReply,
+        get: GetRequest,
         replicas: &ReplicaSet,
     ) -> Result<(), RequestError> {
         let RoutedRequest { request, keyspace, key } = *routed;
-        let build_client = || request.build_client_reply(keyspace, key.hash, reply);
-        let start_coordinator = |own_copy| {
-            let operation = Operation::Get { request: get.clone(), own_copy };
-            self.router.start_coordinator(build_client().into(), keyspace, key, operation);
-        };
-        // An explanation shows the steps of its own read.
-        let can_share = !reply.to.route.is_explained;
-        // The cost has the size of the connection's recent replies, of which an excerpt says nothing.
-        let start_without_copy = || {
-            if can_share && (reply.to.cost >= MIN_LARGE_BYTES || !request.selection().is_empty()) {
-                return self.share_read(routed, reply, get.clone());
-            }
-            start_coordinator(None);
-            Ok(())
-        };
-        if path == ReadPath::Remote {
-            return start_without_copy();
-        }
         let is_fast = self.can_use_fast_path(&get, reply);
         let mut is_shared = false;
         let start_with_copy = |copy: Option<&[u8]>| {
             let target = routed.to_target(reply);
-            if can_share && copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES) {
+            if can_share(reply) && copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES) {
                 is_shared = true;
-            } else if !is_fast || !self.try_fast_path(&target, &get, request.selection(), copy) {
-                start_coordinator(Some(copy.map(<[u8]>::to_vec)));
+            } else if !is_fast || !self.try_fast_path(&target, &get, request.selection, copy) {
+                let own_copy = Some(copy.map(<[u8]>::to_vec));
+                let operation = Operation::Get { request: get.clone(), own_copy };
+                self.router.start_coordinator(
+                    routed.to_client_reply(reply),
+                    keyspace,
+                    key,
+                    operation,
+                );
             }
         };
         let to = || self.router.find_coordinator(key);
@@ -292,12 +263,12 @@ impl<E: NodeEnv> Reads<E> {
                 reads: Rc::clone(self),
                 keyspace: Rc::clone(keyspace),
                 engine_key: self.engine_key.take(),
-                client: build_client(),
+                client: routed.to_client_reply(reply),
                 request: Some(get),
                 needs_quorum: true,
             });
         } else {
-            start_without_copy()?;
+            self.read_without_copy(routed, reply, get)?;
         }
         Ok(())
     }
@@ -311,7 +282,7 @@ impl<E: NodeEnv> Reads<E> {
         selection: &[u8],
         copy: Option<&[u8]>,
     ) -> bool {
-        let excerpt = self.cut_excerpt(target.key.hash, copy, selection);
+        let excerpt = self.replies.cut_excerpt(target.key.hash, copy, selection);
         let is_large = match &excerpt {
             Some(excerpt) => excerpt.len() > MAX_EXCERPT_BYTES,
             None => copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES),
@@ -405,13 +376,13 @@ impl<E: NodeEnv> Reads<E> {
             }
             let target = KeyTarget { keyspace: &keyspace, key, reply, conflicts: client.conflicts };
             if fences == read_fences()
-                && self.try_fast_path(&target, &request, &client.prefix, stored.as_deref())
+                && self.try_fast_path(&target, &request, client.selection(), stored.as_deref())
             {
                 return;
             }
         }
         let get = Operation::Get { request, own_copy: None };
-        self.router.start_coordinator(client.into(), &keyspace, key, get);
+        self.router.start_coordinator(client, &keyspace, key, get);
     }
 
     /// Shows the values that were live at the start of the read.
@@ -426,15 +397,17 @@ impl<E: NodeEnv> Reads<E> {
             count(&self.context.counters().deadline_exceeded);
             return self.connections.send_error(reply, &RequestError::deadline_exceeded());
         }
-        let view = self.build_object_view(reply, client.hash, client.conflicts, started);
+        let view = self.replies.build_object_view(reply, client.hash, client.conflicts, started);
         self.connections.send_reply(reply, |out| {
             let to_error = |error| match error {
                 coronet_lsm::Error::Busy { .. } => RequestError::overloaded(),
                 other => other.into(),
             };
             let written = stored.map_err(to_error).and_then(|stored| {
-                let stored =
-                    self.cut_excerpt(client.hash, stored.as_deref(), &client.prefix).or(stored);
+                let stored = self
+                    .replies
+                    .cut_excerpt(client.hash, stored.as_deref(), client.selection())
+                    .or(stored);
                 write_reply(reply, &reply.build_header(Status::Ok), view, stored.as_deref(), out)
             });
             if let Err(error) = written {
@@ -449,26 +422,7 @@ fn can_have_expired(copy: Option<&[u8]>, now: u64) -> bool {
     copy.map_or(!seeded(Bug::ReadEndsValue), |copy| !ObjectRef::skim(copy).is_ok_and(is_live))
 }
 
-/// Writes nothing if the stored object is damaged.
-pub(super) fn write_reply(
-    reply: &PendingReply,
-    header: &ReplyHeader,
-    view: ObjectView,
-    stored: Option<&[u8]>,
-    out: &mut Vec<u8>,
-) -> Result<Status, RequestError> {
-    let mut frame = FrameWriter::reply(out, header);
-    match view.write_get_reply(stored, GetReplyWriter::new(frame.body())) {
-        Ok(status) => {
-            if status != Status::Ok {
-                frame.set_reply_header(&ReplyHeader { status, ..*header });
-            }
-            match reply.is_translated() {
-                true => frame.finish_without_checksum(),
-                false => frame.finish(),
-            };
-            Ok(status)
-        }
-        Err(error) => Err(RequestError::from_damaged_object(&error)),
-    }
+/// An explanation shows the steps of its own read.
+fn can_share(reply: &PendingReply) -> bool {
+    !reply.to.route.is_explained
 }

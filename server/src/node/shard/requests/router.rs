@@ -2,16 +2,19 @@
 
 use std::rc::Rc;
 
-use crate::node::overload::transit;
-use coronet_net::codec::{ChangeFormat, Request};
-use coronet_net::{ErrorCode, FrameSource, ParseOutcome, RequestFrame};
-use coronet_ring::{Conflicts, PartitionId, Subpartition, key_hash};
+use coronet_lsm::env::Nanos;
+use coronet_net::ErrorCode;
+use coronet_ring::quorum::ReplicaSet;
+use coronet_ring::rpc::operation;
+use coronet_ring::{Conflicts, Micros, PartitionId, Subpartition, key_hash};
 
+use super::plan::{Replicas, Role};
 use crate::node::counters::count;
 use crate::node::message::{
     ClientReply, ConsensusRequest, CoordinatedRequest, DataBatch, FastOperation, FastRequest,
-    Operation, ReplyTo,
+    Operation, ReplyDetail,
 };
+use crate::node::overload::transit;
 use crate::node::shard::connections::{Connections, MIN_LARGE_BYTES};
 use crate::node::shard::context::Context;
 use crate::node::shard::error::RequestError;
@@ -57,6 +60,16 @@ impl<'a, E: NodeEnv> RoutedRequest<'a, E> {
         let conflicts = resolve_conflict_policy(self.request.header, self.keyspace.conflicts);
         KeyTarget { keyspace: self.keyspace, key: self.key, reply, conflicts }
     }
+
+    pub(super) fn to_client_reply(&self, reply: &PendingReply) -> ClientReply {
+        let RoutedRequest { request, keyspace, key } = *self;
+        ClientReply {
+            reply: reply.clone(),
+            hash: key.hash,
+            conflicts: resolve_conflict_policy(request.header, keyspace.conflicts),
+            detail: ReplyDetail::of_selection(request.selection),
+        }
+    }
 }
 
 pub(super) struct Router<E: NodeEnv> {
@@ -100,38 +113,40 @@ impl<E: NodeEnv> Router<E> {
         Ok(())
     }
 
-    /// Executes a request that has waited. Its age, its keyspace and its replicas may have changed.
-    pub(super) fn decode_again(
+    #[inline(always)]
+    pub(super) fn find_role(
         &self,
-        bytes: &[u8],
-        reply: &mut PendingReply,
-        execute: impl FnOnce(
-            &DecodedRequest<'_>,
-            &Rc<OpenKeyspace<E>>,
-            &mut PendingReply,
-        ) -> Result<ReplyState, RequestError>,
-    ) -> Result<ReplyState, RequestError> {
-        let malformed = || {
-            RequestError::new(
-                ErrorCode::Internal,
-                "a waiting write has changed: report this as a bug",
-            )
-        };
-        let limits = self.context.wire_limits();
-        let parsed = RequestFrame::parse_from(FrameSource::ThisProcess, bytes, limits.max_frame);
-        let Ok(ParseOutcome::Frame { frame, .. }) = parsed else { return Err(malformed()) };
-        let request = &DecodedRequest {
-            header: &frame.header,
-            token: frame.token,
-            body: Request::decode(&frame, limits).map_err(|_| malformed())?,
-            frame: bytes,
-            now: self.context.env().now(),
-            viewer: None,
-        };
-        self.check_serving(request, reply)?;
-        let keyspace =
-            self.store.keyspaces().require_keyspace(frame.header.effective_keyspace())?;
-        execute(request, &keyspace, reply)
+        keyspace: &OpenKeyspace<E>,
+        leaf: Subpartition,
+        set: &ReplicaSet,
+    ) -> Role {
+        if !self.context.replica_sets().contains_me(set) {
+            Role::Outsider
+        } else if self.store.is_incomplete(leaf.partition, keyspace) {
+            Role::IncompleteReplica
+        } else {
+            Role::Replica
+        }
+    }
+
+    /// `set`: the replicas of `key`.
+    #[inline(always)]
+    pub(super) fn describe_replicas<'a>(
+        &self,
+        (keyspace, key): (&OpenKeyspace<E>, HashedKey<'_>),
+        set: &'a ReplicaSet,
+        now: Nanos,
+    ) -> Replicas<'a> {
+        let role = self.find_role(keyspace, key.leaf, set);
+        let (sets, contention) = (self.context.replica_sets(), self.context.contention());
+        Replicas {
+            set,
+            role,
+            is_overloaded: sets.view().is_overloaded,
+            has_other_members: sets.member_count() > 1,
+            is_contended: contention.has_contended_keys(now)
+                && contention.is_contended(key.hash, now),
+        }
     }
 
     /// Records the key's partition and owner in `reply`. Returns `None` if another core owns it.
@@ -164,35 +179,33 @@ impl<E: NodeEnv> Router<E> {
                         this as a bug";
             return Err(RequestError::new(ErrorCode::Internal, text));
         }
-        if request.frame.len() >= MIN_LARGE_BYTES
-            && !transit::has_room(self.context.env(), Some(request.frame), || reply.owner)
+        let request = Box::new(request.to_held());
+        if request.bytes >= MIN_LARGE_BYTES
+            && !transit::has_room(self.context.env(), Some(&request.content), || reply.owner)
         {
             count(&self.context.counters().requests_shed);
             return Err(RequestError::overloaded());
         }
         count(&self.context.counters().forwarded);
-        let frame = request.frame.to_vec();
-        self.context.env().send(reply.owner, CoreMessage::Request { reply_to: reply.to, frame });
+        self.context.env().send(reply.owner, CoreMessage::Request { reply_to: reply.to, request });
         Ok(ReplyState::Pending)
     }
 
     /// Passes a client request, local or forwarded, to the control core.
     pub(super) fn start_coordinator(
         &self,
-        reply_to: ReplyTo,
+        client: ClientReply,
         keyspace: &OpenKeyspace<E>,
         key: HashedKey<'_>,
         operation: Operation,
     ) {
-        if let ReplyTo::Client(client) = &reply_to
-            && client.reply.is_forwarded
-        {
+        if client.reply.is_forwarded {
             // The outcome goes straight to the core that holds the connection.
             self.connections.finish_forwarded();
         }
         self.context.send_to_control(ControlMessage::Coordinate(Box::new(CoordinatedRequest {
             cycle: self.store.garbage().horizon().cycle,
-            reply_to,
+            reply_to: Box::new(client),
             keyspace: keyspace.id,
             n: keyspace.n,
             leaf: key.leaf,
@@ -201,12 +214,25 @@ impl<E: NodeEnv> Router<E> {
         })));
     }
 
-    /// Like [`Self::start_coordinator`], for a conditional operation.
-    pub(super) fn start_proposer(&self, request: ConsensusRequest) {
-        if matches!(&request.client, Some(ReplyTo::Client(client)) if client.reply.is_forwarded) {
+    /// Like [`Self::start_coordinator`], for a round. Without a write, the round is a read.
+    pub(super) fn start_proposer(
+        &self,
+        client: ClientReply,
+        (keyspace, key): (&OpenKeyspace<E>, HashedKey<'_>),
+        write: Option<operation::Write>,
+        deadline: Micros,
+    ) {
+        if client.reply.is_forwarded {
             self.connections.finish_forwarded();
         }
-        self.context.send_consensus_request(request);
+        self.context.send_consensus_request(ConsensusRequest {
+            client: Some(Box::new(client)),
+            keyspace: keyspace.id,
+            leaf: key.leaf,
+            key: key.key.to_vec(),
+            deadline,
+            operation: operation::Operation { n: keyspace.n, write, ..Default::default() },
+        });
     }
 
     /// Like [`Self::start_coordinator`], on the fast path. Returns the RPC id of the own copy.
@@ -237,28 +263,5 @@ impl<E: NodeEnv> Router<E> {
     pub(super) fn find_coordinator(&self, key: HashedKey<'_>) -> CoreId {
         let layout = self.context.config().control_layout();
         layout.address_of(layout.choose_control_core(key.leaf.partition, self.context.me()))
-    }
-}
-
-impl DecodedRequest<'_> {
-    /// `hash` covers key and keyspace.
-    pub(super) fn build_client_reply<E: NodeEnv>(
-        &self,
-        keyspace: &OpenKeyspace<E>,
-        hash: u64,
-        reply: &PendingReply,
-    ) -> ClientReply {
-        ClientReply {
-            reply: reply.clone(),
-            keyspace: keyspace.id,
-            hash,
-            conflicts: resolve_conflict_policy(self.header, keyspace.conflicts),
-            change_format: ChangeFormat::default(),
-            prefix: match &self.body {
-                Request::List(list) => list.prefix.to_vec(),
-                Request::Get { .. } => self.selection().to_vec(),
-                _ => Vec::new(),
-            },
-        }
     }
 }

@@ -1,56 +1,44 @@
-//! Turns the verdict of a proposer into a reply.
+//! Turns the verdict of a proposer into the result that its client has asked for.
 
-use crate::node::request::Order;
-use coronet_net::codec::{ConditionalReply, GetReplyWriter, PutReply};
-use coronet_net::{FrameWriter, Op, ReplyHeader};
+use coronet_net::Op;
 use coronet_ring::rpc::CoordinationError;
-use coronet_ring::rpc::operation::Verdict;
+use coronet_ring::rpc::operation::{Verdict, Written};
 
-use super::outcome::write_put_reply;
-use super::read::write_reply;
-use crate::node::PendingReply;
+use crate::node::message::{ClientReply, PendingReply};
+use crate::node::request::Order;
+use crate::node::shard::completion::{FoundObject, Success};
 use crate::node::shard::error::RequestError;
-use crate::node::shard::object_view::ObjectView;
 
-/// Writes nothing and returns `None` if object or context cannot be encoded.
-pub(super) fn write_verdict(
-    reply: &PendingReply,
-    header: &ReplyHeader,
-    view: ObjectView,
-    verdict: &[u8],
-    out: &mut Vec<u8>,
-) -> Option<()> {
-    let Verdict { written, found, tested_at, .. } = Verdict::decode(verdict)?;
-    let found = found.as_deref();
-    let view = ObjectView { now: tested_at, ..view };
-    if reply.to.op == Op::Get.to_u8() {
-        return write_reply(reply, header, view, found, out).ok().map(drop);
+/// `secret`: that of contexts.
+pub(super) fn interpret_verdict(
+    client: &ClientReply,
+    verdict: Box<Verdict>,
+    secret: u64,
+) -> Result<Success, RequestError> {
+    let to = client.address();
+    if to.op == Op::Get.to_u8() || to.op == Op::MultiGet.to_u8() {
+        let tested_at = Some(verdict.tested_at);
+        return Ok(Success::Read(FoundObject { object: verdict.found, tested_at }));
     }
-    if let Some(written) = written.as_ref().filter(|it| !it.script_reply.is_empty()) {
-        let mut frame = FrameWriter::reply(out, header);
-        frame.body().extend_from_slice(&written.script_reply);
-        frame.finish();
-        return Some(());
+    if to.route.order == Order::Requested {
+        return Ok(Success::Decided(verdict));
     }
-    let mut context = Vec::new();
-    if let Some(written) = &written {
-        match written.result {
-            Some(result) => context.extend(result.to_le_bytes()),
-            None => {
-                written.context.encode(view.hash, view.context_secret, &mut context).ok()?;
-            }
-        }
+    let written = verdict.written.ok_or_else(RequestError::damaged_verdict)?;
+    let result = encode_result(&written, client.hash, secret);
+    Ok(Success::Written {
+        hlc: written.hlc,
+        result: result.ok_or_else(RequestError::damaged_verdict)?,
+    })
+}
+
+/// The number that a mutation returns, or else the next context. `None` if that is too large.
+pub(super) fn encode_result(written: &Written, hash: u64, secret: u64) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    match written.result {
+        Some(number) => bytes.extend(number.to_le_bytes()),
+        None => _ = written.context.encode(hash, secret, &mut bytes).ok()?,
     }
-    if reply.to.route.order == Order::Implied {
-        write_put_reply(header, written?.hlc, &context, out);
-        return Some(());
-    }
-    let mut frame = FrameWriter::reply(out, header);
-    let written = written.map(|written| PutReply { hlc: written.hlc, context: &context });
-    ConditionalReply::write_start(frame.body(), written);
-    view.write_get_reply(found, GetReplyWriter::new(frame.body())).ok()?;
-    frame.finish();
-    Some(())
+    Some(bytes)
 }
 
 /// The advice for plain requests does not apply: no smaller quorum would do.

@@ -1,22 +1,19 @@
-//! WATCH: passes the request to a coordinator, and encodes its page.
+//! WATCH: passes the request to a coordinator.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use coronet_net::ErrorCode;
-use coronet_net::codec::{ChangeFormat, ChangedKey, GetReplyWriter, WatchBody, WatchPage};
+use coronet_net::codec::WatchBody;
 use coronet_ring::coordinate::feed::FeedRequest;
-use coronet_ring::coordinate::outcome::FeedPage;
 use coronet_ring::feed::position::{FeedCluster, FeedPosition, TopologySummary};
-use coronet_ring::rpc::feed_log::LogEntry;
-use coronet_ring::{Micros, ObjectError, ObjectRef, Subpartition, Topology, key_hash};
+use coronet_ring::{Micros, Subpartition, Topology, key_hash};
 
-use super::read::Reads;
 use super::router::{HashedKey, Router};
-use crate::node::message::{ClientReply, Operation};
+use crate::node::message::{ClientReply, Operation, ReplyDetail};
 use crate::node::shard::context::{Context, compute_deadline};
 use crate::node::shard::error::RequestError;
-use crate::node::shard::object_view::ObjectView;
+use crate::node::shard::object_view::resolve_conflict_policy;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::{OpenKeyspace, Store};
 use crate::node::{NodeEnv, PendingReply, to_micros};
@@ -30,7 +27,6 @@ pub(super) struct Watches<E: NodeEnv> {
     context: Rc<Context<E>>,
     store: Rc<Store<E>>,
     router: Rc<Router<E>>,
-    reads: Rc<Reads<E>>,
 }
 
 impl<E: NodeEnv> Watches<E> {
@@ -38,14 +34,8 @@ impl<E: NodeEnv> Watches<E> {
         context: &Rc<Context<E>>,
         store: &Rc<Store<E>>,
         router: &Rc<Router<E>>,
-        reads: &Rc<Reads<E>>,
     ) -> Self {
-        Watches {
-            context: Rc::clone(context),
-            store: Rc::clone(store),
-            router: Rc::clone(router),
-            reads: Rc::clone(reads),
-        }
+        Watches { context: Rc::clone(context), store: Rc::clone(store), router: Rc::clone(router) }
     }
 
     pub(super) fn execute_watch(
@@ -82,10 +72,13 @@ impl<E: NodeEnv> Watches<E> {
             wait_until: arrived + wait.min(timeout / 2),
             deadline: arrived + timeout / 4 * 3,
         }));
-        let key = HashedKey::none(binding);
-        let mut client = request.build_client_reply(keyspace, binding, reply);
-        client.change_format = watch.format;
-        self.router.start_coordinator(client.into(), keyspace, key, operation);
+        let client = ClientReply {
+            reply: reply.clone(),
+            hash: binding,
+            conflicts: resolve_conflict_policy(request.header, keyspace.conflicts),
+            detail: ReplyDetail::Watch { keyspace: keyspace.id, format: watch.format },
+        };
+        self.router.start_coordinator(client, keyspace, HashedKey::none(binding), operation);
         Ok(ReplyState::Pending)
     }
 
@@ -131,49 +124,5 @@ impl<E: NodeEnv> Watches<E> {
             horizon: self.store.garbage().horizon(),
             can_have_imports: self.context.can_have_imports(),
         })
-    }
-
-    pub(super) fn write_watch_page(
-        &self,
-        body: &mut Vec<u8>,
-        page: &FeedPage,
-        client: &ClientReply,
-    ) -> Result<(), ObjectError> {
-        let head = WatchPage {
-            is_caught_up: page.is_caught_up,
-            conflicts: client.conflicts,
-            missing_nodes: u16::try_from(page.missing_nodes).unwrap_or(u16::MAX),
-            position: &page.position.encode(client.hash),
-            changes: Vec::new(),
-        };
-        head.write(body);
-        for entry in &page.changes {
-            let object = match client.change_format {
-                ChangeFormat::Object => &entry.object,
-                ChangeFormat::GetReply => &self.encode_get_reply(entry, client)?,
-            };
-            ChangedKey { key: &entry.key, object }.write(body);
-        }
-        Ok(())
-    }
-
-    /// See [`ChangeFormat::GetReply`].
-    fn encode_get_reply(
-        &self,
-        entry: &LogEntry,
-        client: &ClientReply,
-    ) -> Result<Vec<u8>, ObjectError> {
-        let hlc = ObjectRef::decode(&entry.object)?.latest_hlc();
-        let hash = client.keyspace.bind_hash(key_hash(&entry.key));
-        let view = self.reads.build_object_view(
-            &client.reply,
-            hash,
-            client.conflicts,
-            self.context.env().now(),
-        );
-        let view = ObjectView { now: hlc.micros() / 1000, ..view };
-        let mut encoded = hlc.0.to_le_bytes().to_vec();
-        view.write_get_reply(Some(&entry.object), GetReplyWriter::new(&mut encoded))?;
-        Ok(encoded)
     }
 }

@@ -1,53 +1,46 @@
-//! PUT, DELETE and MUTATE: apply the change to the stored object, write it, reply on commit.
+//! PUT, DELETE, MUTATE and RESTORE: executes the plan of a write.
 //!
-//! If the partition has other replicas, the control core gets the new object and collects the rest
-//! of the quorum.
+//! As the only or the issuing replica, this core applies the write to the stored object. If the
+//! partition has other replicas, the control core gets the new object and collects the rest of the quorum.
 
+mod backlog;
 mod groups;
 mod second_pass;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 
-use crate::node::request::Order;
-use coronet_net::codec::Request;
-use coronet_net::{ErrorCode, RequestFlags};
+use coronet_ring::PartitionId;
 use coronet_ring::causality::object::count_actors;
-use coronet_ring::causality::repetition::{Repetition, toggle_binding};
 use coronet_ring::causality::retired::MAX_UNWORN_ACTORS;
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{ChangeError, WriteKind};
-use coronet_ring::data_types::MutationError;
+use coronet_ring::consensus::Action;
 use coronet_ring::rpc::Note;
-use coronet_ring::{CausalContext, Conflicts, PartitionId};
+use coronet_ring::rpc::operation::Terms;
 
+use self::backlog::{Backlog, limit_waiting_bytes};
 use self::groups::Groups;
 use self::second_pass::ColdWrite;
-use super::backlog::limit_waiting_bytes;
+use super::key_write::{KeyWrite, Verb};
 use super::local_write::{LocalWrite, QueuedWrite, Scratch};
-use super::parsed_write::{
-    ParsedWrite, classify_write, find_repetition, is_touch, must_bind_token,
-};
+use super::plan::{Issuing, KeyspaceRules, Pass, WriteWay, plan_write};
+use super::replies::Replies;
 use super::router::{KeyTarget, RoutedRequest, Router};
 use crate::node::counters::count;
-use crate::node::message::{FastOperation, FastPut, MAX_RECORD_BYTES, Operation};
+use crate::node::message::{
+    FastOperation, FastPut, MAX_RECORD_BYTES, Operation, ReplyDetail, Sequel,
+};
+use crate::node::request::Order;
 use crate::node::shard::connections::Connections;
-use crate::node::shard::context::{Context, WritePath};
+use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::RequestError;
-use crate::node::shard::object_view::resolve_conflict_policy;
-use crate::node::shard::request::ReplyState;
+use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::{ClientAck, OpenKeyspace, Store, UncommittedWrite, build_delta};
 use crate::node::task_pool::TaskPool;
-use crate::node::{BlindWrites, NodeEnv, PendingReply};
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pass {
-    First,
-    /// See [`second_pass`].
-    Second,
-}
+use crate::node::{NodeEnv, PendingReply, to_micros};
 
 /// How far this core has come as the issuing replica.
 #[expect(clippy::large_enum_variant, reason = "only returned, never stored")]
@@ -65,6 +58,8 @@ pub(super) struct Writes<E: NodeEnv> {
     store: Rc<Store<E>>,
     connections: Rc<Connections<E>>,
     router: Rc<Router<E>>,
+    replies: Rc<Replies<E>>,
+    backlog: Backlog,
     /// Shared with the writes that wait for the lock of their key.
     scratch: Rc<RefCell<Scratch>>,
     queued_bytes: Rc<Cell<usize>>,
@@ -80,12 +75,15 @@ impl<E: NodeEnv> Writes<E> {
         store: &Rc<Store<E>>,
         connections: &Rc<Connections<E>>,
         router: &Rc<Router<E>>,
+        replies: &Rc<Replies<E>>,
     ) -> Self {
         Writes {
             context: Rc::clone(context),
             store: Rc::clone(store),
             connections: Rc::clone(connections),
             router: Rc::clone(router),
+            replies: Rc::clone(replies),
+            backlog: Backlog::new(context.limits()),
             scratch: Rc::default(),
             queued_bytes: Rc::default(),
             groups: Groups::new(),
@@ -94,185 +92,201 @@ impl<E: NodeEnv> Writes<E> {
         }
     }
 
+    pub(super) fn backlog(&self) -> &Backlog {
+        &self.backlog
+    }
+
     pub(super) fn execute_write(
         self: &Rc<Self>,
-        routed: &RoutedRequest<'_, E>,
-        reply: &PendingReply,
+        request: &DecodedRequest<'_>,
+        keyspace: &Rc<OpenKeyspace<E>>,
+        reply: &mut PendingReply,
         pass: Pass,
     ) -> Result<ReplyState, RequestError> {
-        let RoutedRequest { request, keyspace, key } = *routed;
-        let (context, value) = match &request.body {
-            // Replicas know a touch as a mutation without bytes.
-            Request::Put(put) if is_touch(request.header) => (put.context, Some(&[][..])),
-            Request::Mutate(put) if put.value.is_empty() => {
-                return Err(ChangeError::Mutation(MutationError::Malformed).into());
-            }
-            Request::Put(put) | Request::Mutate(put) | Request::Restore(put) => {
-                (put.context, Some(put.value))
-            }
-            Request::Delete(delete) => (delete.context, None),
-            _ => {
-                return Err(RequestError::new(
-                    ErrorCode::Internal,
-                    "the request is not a write: report this as a bug",
-                ));
-            }
+        let key = request.body.key().unwrap_or_default();
+        let Some(key) = self.router.route_key(keyspace, key, reply) else {
+            return self.router.forward_request(request, reply);
         };
-        let mut write = self.parse_write(routed, context, reply)?;
-        if must_bind_token(request.header) {
-            write.token = write.token.map(|it| toggle_binding(&it, &write.to_change(value)));
-        }
-        match reply.to.route.order {
-            Order::Unordered if pass == Pass::First => self.count_write(&write, value),
-            Order::Agreed => write.kind = WriteKind::RetriedMutation,
-            // Without a token, a leader that is late could apply the deletion a second time.
-            Order::AbandonedInDoubt if write.token.is_none() => {
-                return Err(RequestError::overloaded());
-            }
-            Order::AbandonedInDoubt => _ = write.repetition.get_or_insert(Repetition::Failover),
-            _ => {}
-        }
-        let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;
-        let path = self.context.choose_write_path(&write.options, &replicas);
-        let mut scratch = self.scratch.borrow_mut();
-        scratch.key.clear();
-        write_engine_key(key.leaf.partition, key.key, &mut scratch.key);
-        if write.kind == WriteKind::Mutation
-            && path != WritePath::Remote
-            && self.can_join_group(routed, &write.to_change(value), &scratch.key)
-            && write.repetition.is_none()
-            && !reply.to.route.is_explained
-        {
-            let member = self.queue_write(keyspace, reply, write, (context, value))?;
-            self.join_group(member, &scratch.key, path);
-            return Ok(ReplyState::Pending);
-        }
-        let local =
-            LocalWrite { store: &self.store, keyspace: keyspace.as_ref(), write: &write, value };
-        let operation = match path {
-            WritePath::Alone => {
-                match local.apply_to_only_copy(&mut scratch, reply) {
-                    Ok(true) => return Ok(ReplyState::Pending),
-                    Ok(false) => {
-                        let replacement = local.describe_replacement();
-                        let queued = self.queue_write(keyspace, reply, write, (context, value))?;
-                        self.store.update_after_read(
-                            keyspace,
-                            &scratch.key,
-                            replacement,
-                            queued.into_key_update(),
-                        );
-                        return Ok(ReplyState::Pending);
-                    }
-                    // A fallback may take the write.
-                    Err(error) if replicas.fallbacks.is_empty() || !error.is_full_or_busy() => {
-                        return Err(error);
-                    }
-                    Err(_) => None,
-                }
-            }
-            WritePath::First if self.store.is_incomplete(key.leaf.partition, keyspace) => None,
-            // The coordinator looks for an earlier attempt first.
-            WritePath::First if write.repetition.is_some() => None,
-            WritePath::First if reply.to.route.is_for_first_replica => None,
-            WritePath::First => {
-                match self.apply_as_issuer(&mut scratch, &local, &routed.to_target(reply))? {
-                    Issued::NeedsRead
-                        if pass == Pass::First && request.frame.len() <= MAX_RECORD_BYTES =>
-                    {
-                        self.repeat_after_read(routed, scratch.key.clone(), reply.clone());
-                        return Ok(ReplyState::Pending);
-                    }
-                    Issued::No | Issued::NeedsRead => None,
-                    Issued::ForCoordinator(operation) => Some(operation),
-                    Issued::OnFastPath => return Ok(ReplyState::Pending),
-                }
-            }
-            WritePath::Remote => None,
+        let (routed, route) = (&RoutedRequest { request, keyspace, key }, reply.to.route);
+        let mut write = KeyWrite::new(&self.store, routed, reply)?;
+        let set = self.context.require_replicas(key.leaf, keyspace.replication())?;
+        let replicas = self.router.describe_replicas((keyspace, key), &set, request.now);
+        let rules = KeyspaceRules {
+            needs_round: keyspace.needs_round(&self.context, request.header, route.is_redis()),
+            is_linearizable: keyspace.is_linearizable(&self.context),
+            can_combine_writes: keyspace.can_combine_writes(),
         };
-        // If this core has not applied the write, the coordinator chooses the issuing replica.
-        let operation = operation.unwrap_or_else(|| write.to_operation(context, value));
-        let client = request.build_client_reply(keyspace, key.hash, reply);
-        self.router.start_coordinator(client.into(), keyspace, key, operation);
+        let way = plan_write(&write, (route, pass), rules, &replicas)?;
+        let is_new =
+            pass != Pass::Second && matches!(route.order, Order::Unordered | Order::Requested);
+        if is_new && !matches!(way, WriteWay::Backlog { .. }) {
+            self.count_write(&write);
+        }
+        match way {
+            WriteWay::Backlog { can_be_absorbed } => {
+                self.hold_write(routed, reply, can_be_absorbed)?
+            }
+            WriteWay::Round { terms, sequel } => {
+                self.start_round(routed, write, reply, (terms, sequel))
+            }
+            WriteWay::OnlyCopy { can_join_group } => {
+                write.bind_token();
+                let has_fallback = !set.fallbacks.is_empty();
+                self.write_only_copy(routed, &write, reply, (can_join_group, has_fallback))?;
+            }
+            WriteWay::Issuer { can_join_group } => {
+                write.bind_token();
+                self.issue_write(routed, &write, reply, (can_join_group, pass))?;
+            }
+            WriteWay::Coordinator { is_for_first_replica } => {
+                write.bind_token();
+                self.start_coordinator(routed, &write, reply, is_for_first_replica);
+            }
+        }
         Ok(ReplyState::Pending)
     }
 
+    #[inline(never)]
+    fn start_round(
+        &self,
+        routed: &RoutedRequest<'_, E>,
+        write: KeyWrite<'_>,
+        reply: &mut PendingReply,
+        (terms, sequel): (Terms, Option<Sequel>),
+    ) {
+        let RoutedRequest { request, keyspace, key } = *routed;
+        if reply.to.route.order == Order::Unordered {
+            reply.to.route.order = Order::Implied;
+        }
+        let mut client = routed.to_client_reply(reply);
+        if let Some(sequel) = sequel {
+            client.detail = ReplyDetail::Sequel(sequel, Box::new(request.to_held()));
+        }
+        let deadline = match sequel {
+            Some(Sequel::PlainDeletion) => write.options.deadline.midpoint(to_micros(request.now)),
+            Some(Sequel::Spread) | None => write.options.deadline,
+        };
+        let proposal = write.into_proposal(&self.store, keyspace, terms);
+        self.router.start_proposer(client, (keyspace, key), Some(proposal), deadline);
+    }
+
+    #[inline(never)]
+    fn start_coordinator(
+        &self,
+        routed: &RoutedRequest<'_, E>,
+        write: &KeyWrite<'_>,
+        reply: &PendingReply,
+        is_for_first_replica: bool,
+    ) {
+        let operation = Operation::Put { request: write.to_put_request(), is_for_first_replica };
+        let client = routed.to_client_reply(reply);
+        self.router.start_coordinator(client, routed.keyspace, routed.key, operation);
+    }
+
+    #[inline(always)]
+    fn write_only_copy(
+        self: &Rc<Self>,
+        routed: &RoutedRequest<'_, E>,
+        write: &KeyWrite<'_>,
+        reply: &PendingReply,
+        (can_join_group, has_fallback): (bool, bool),
+    ) -> Result<(), RequestError> {
+        let (keyspace, scratch) = (routed.keyspace, &mut *self.borrow_scratch(routed));
+        if can_join_group && self.must_join_group(keyspace, write, &scratch.key) {
+            let member = self.queue_write(keyspace, reply, write)?;
+            self.join_group(member, &scratch.key, Issuing::OnlyCopy);
+            return Ok(());
+        }
+        let local = LocalWrite { store: &self.store, keyspace: keyspace.as_ref(), write };
+        match local.apply_to_only_copy(scratch, reply) {
+            Ok(true) => {}
+            Ok(false) => {
+                let replacement = local.describe_replacement();
+                let update = self.queue_write(keyspace, reply, write)?.into_key_update();
+                self.store.update_after_read(keyspace, &scratch.key, replacement, update);
+            }
+            Err(error) if has_fallback && error.is_full_or_busy() => {
+                self.start_coordinator(routed, write, reply, false);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn issue_write(
+        self: &Rc<Self>,
+        routed: &RoutedRequest<'_, E>,
+        write: &KeyWrite<'_>,
+        reply: &PendingReply,
+        (can_join_group, pass): (bool, Pass),
+    ) -> Result<(), RequestError> {
+        let (keyspace, scratch) = (routed.keyspace, &mut *self.borrow_scratch(routed));
+        if can_join_group && self.must_join_group(keyspace, write, &scratch.key) {
+            let member = self.queue_write(keyspace, reply, write)?;
+            self.join_group(member, &scratch.key, Issuing::FirstCopy);
+            return Ok(());
+        }
+        let local = LocalWrite { store: &self.store, keyspace: keyspace.as_ref(), write };
+        match self.apply_as_issuer(scratch, &local, &routed.to_target(reply))? {
+            Issued::OnFastPath => {}
+            Issued::ForCoordinator(operation) => {
+                let client = routed.to_client_reply(reply);
+                self.router.start_coordinator(client, keyspace, routed.key, operation);
+            }
+            Issued::NeedsRead if pass != Pass::Second && write.bytes <= MAX_RECORD_BYTES => {
+                self.repeat_after_read(routed, scratch.key.clone(), reply.clone());
+            }
+            Issued::No | Issued::NeedsRead => self.start_coordinator(routed, write, reply, false),
+        }
+        Ok(())
+    }
+
+    /// The buffers, with the engine key of the request.
+    #[inline(always)]
+    fn borrow_scratch(&self, routed: &RoutedRequest<'_, E>) -> RefMut<'_, Scratch> {
+        let mut scratch = self.scratch.borrow_mut();
+        scratch.key.clear();
+        write_engine_key(routed.key.leaf.partition, routed.key.key, &mut scratch.key);
+        scratch
+    }
+
+    #[inline(never)]
     fn queue_write(
         &self,
         keyspace: &Rc<OpenKeyspace<E>>,
         reply: &PendingReply,
-        write: ParsedWrite,
-        (context, value): (&[u8], Option<&[u8]>),
+        write: &KeyWrite<'_>,
     ) -> Result<QueuedWrite<E>, RequestError> {
         if self.queued_bytes.get() >= limit_waiting_bytes(self.context.limits()) {
             count(&self.context.counters().requests_shed);
             return Err(RequestError::overloaded());
         }
-        self.queued_bytes.update(|total| total + value.map_or(0, <[u8]>::len));
+        self.queued_bytes.update(|total| total + write.value.len());
         Ok(QueuedWrite {
             queued_bytes: Rc::clone(&self.queued_bytes),
             connections: Rc::clone(&self.connections),
             scratch: Rc::clone(&self.scratch),
             keyspace: Rc::clone(keyspace),
             reply: reply.clone(),
-            write,
-            value: value.map(<[u8]>::to_vec),
-            context: context.to_vec(),
+            write: write.clone().into_owned(),
         })
     }
 
-    /// An invalid context is an error: if it were ignored, the write could destroy siblings that
-    /// the client never saw, or leave some that it meant to replace.
-    fn parse_write(
-        &self,
-        routed: &RoutedRequest<'_, E>,
-        context: &[u8],
-        reply: &PendingReply,
-    ) -> Result<ParsedWrite, RequestError> {
-        let RoutedRequest { request, keyspace, key } = *routed;
-        let hash = key.hash;
-        let context = match context {
-            [] => None,
-            bytes => Some(
-                CausalContext::decode(bytes, hash, self.context.config().context_secret)
-                    .map_err(|error| RequestError::new(ErrorCode::BadContext, error.to_string()))?,
-            ),
-        };
-        let kind = classify_write(request.header);
-        let blind_replace = !kind.is_mutation()
-            && context.is_none()
-            && self.context.live().blind_writes == BlindWrites::Replace;
-        let conflicts = resolve_conflict_policy(request.header, keyspace.conflicts);
-        Ok(ParsedWrite {
-            kind,
-            context,
-            token: request.token.copied(),
-            repetition: request.token.and(find_repetition(request.header)),
-            first_attempt: request.header.first_attempt,
-            attempt: self.store.dots().build_attempt(request.header.first_attempt),
-            ttl: keyspace.settings.ttl,
-            expiry: request.header.resolve_expiry(|| self.store.engine().wall_micros()),
-            if_unchanged: request.header.flags.contains(RequestFlags::IF_UNCHANGED),
-            replace: conflicts == Conflicts::LastWriteWins || blind_replace,
-            options: self.context.build_put_options(
-                request.header,
-                keyspace.quorum_defaults(),
-                reply.to.arrived,
-            ),
-            hash,
-        })
-    }
-
-    fn count_write(&self, write: &ParsedWrite, value: Option<&[u8]>) {
-        if write.kind.is_mutation() {
-            return count(&self.context.counters().mutations);
+    #[inline]
+    fn count_write(&self, write: &KeyWrite<'_>) {
+        let counters = self.context.counters();
+        match write.verb {
+            Verb::Mutate | Verb::Touch => return count(&counters.mutations),
+            Verb::Conditional if write.action() == Some(Action::Delete) => {
+                return count(&counters.deletes);
+            }
+            Verb::Conditional => return count(&counters.puts),
+            Verb::Put | Verb::Restore => count(&counters.puts),
+            Verb::Delete => count(&counters.deletes),
         }
-        count(match value {
-            Some(_) => &self.context.counters().puts,
-            None => &self.context.counters().deletes,
-        });
         if write.context.is_none() {
-            count(&self.context.counters().blind_writes);
+            count(&counters.blind_writes);
         }
     }
 
@@ -288,17 +302,17 @@ impl<E: NodeEnv> Writes<E> {
         local: &LocalWrite<'_, E>,
         target: &KeyTarget<'_, E>,
     ) -> Result<Issued, RequestError> {
-        let ParsedWrite { kind, options, .. } = local.write;
-        let is_fast = *kind == WriteKind::Plain
+        let (kind, options) = (local.write.kind(), &local.write.options);
+        let is_fast = kind == WriteKind::Plain
             && options.min_racks <= 1
             && self.context.has_fast_path(target.reply);
         let mut delta = None;
         let (mut base, mut is_base_lasting) = (None, false);
         let mut needs_lookup = false;
-        let change = local.write.to_change(local.value);
+        let change = local.write.to_change();
         let applied = local.apply_to_cached_copy(scratch, |issuer, old, new| {
             needs_lookup = issuer.needs_lookup(&change);
-            delta = build_delta(*kind, issuer.entry.stored, new);
+            delta = build_delta(kind, issuer.entry.stored, new);
             // A worn key sheds actors, and a deletion may be that of a typed value.
             let seen_actors = change.context.map_or(0, |seen| seen.vector().len());
             let is_plain = change.value.is_some()

@@ -103,6 +103,7 @@ impl<E: NodeEnv> OwnRequests<E> {
         self.next_due = self.next_due.min(slot.due());
         let sent_at = slot.sent_at();
         if slot.is_done() {
+            debug_assert!(slot.has_replied(), "a request leaves its slot without a reply");
             slab.remove(sequence);
         }
         Some(sent_at)

@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::ChangeFormat;
 use coronet_peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::LATE_RESPONSE_TIMEOUT;
@@ -13,6 +12,7 @@ use coronet_ring::{Micros, NodeId, Replication};
 
 use super::report::HeldReport;
 use crate::node::cluster::peers::{LaneId, Lanes, compute_timeout_micros};
+use crate::node::message::ReplyDetail;
 use crate::node::message::{FastOperation, Ticket};
 use crate::node::replica_sets::ReplicaSets;
 use crate::node::{ClientReply, CoordinatedRequest, Operation, to_micros, to_nanos};
@@ -119,6 +119,7 @@ impl Slot {
         let is_behind_other = self.is_leaving && !seeded(Bug::AnswerOvertakesReport);
         self.is_leaving = is_behind_other || !agrees || !self.is_awaiting(position, from);
         self.agreed |= u16::from(!self.is_leaving) << position;
+        debug_assert_eq!(self.agreed & !self.asked, 0, "a replica counts that was not asked");
         !self.is_leaving
     }
 
@@ -284,12 +285,10 @@ impl Slot {
             },
         };
         let client = ClientReply {
-            change_format: ChangeFormat::default(),
             reply: request.reply.clone(),
-            keyspace: request.keyspace,
             hash: request.hash,
             conflicts: request.conflicts,
-            prefix: selection.unwrap_or_default().to_vec(),
+            detail: ReplyDetail::of_selection(selection.unwrap_or_default()),
         };
         CoordinatedRequest {
             reply_to: client.into(),
@@ -362,6 +361,7 @@ mod tests {
             op: 0,
             arrived: Nanos(0),
             cost: 0,
+            waiter: Default::default(),
             route: Default::default(),
             tag,
         };

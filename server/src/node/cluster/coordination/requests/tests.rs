@@ -1,10 +1,11 @@
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::rpc::CallKind;
-use coronet_ring::{CoreId, Subpartition};
+use coronet_ring::{CoreId, Epoch, Subpartition};
 
 use super::*;
 use crate::node::cluster::coordination::BACKGROUND_RPC_TIMEOUT;
+use crate::node::{ConnId, PendingReply, ReplyAddress};
 
 struct ThreeReplicas;
 
@@ -36,7 +37,20 @@ fn start_get(requests: &mut Coordinators, bytes: usize) -> u64 {
     let partition = PartitionId(0);
     let replicas = ThreeReplicas.replicas(Subpartition::whole(partition));
     let get = Coordinator::Get(GetCoordinator::start(get, &replicas, &mut Vec::new()));
-    let reply_to = ReplyTo::MultiGet { core: CoreId(0), multi_get: 0, index: 0, explained: None };
+    let (core, arrived) = (CoreId(0), Nanos(0));
+    let (waiter, route, tag) = Default::default();
+    let to = ReplyAddress {
+        core,
+        waiter,
+        conn: ConnId(0),
+        request_id: 0,
+        op: 0,
+        arrived,
+        cost: 0,
+        route,
+        tag,
+    };
+    let reply_to = Box::new(ClientReply::without_values(PendingReply::new(to, 0, core, Epoch(0))));
     let info = RequestInfo {
         cycle: Cycle(0),
         topology: None,

@@ -9,42 +9,31 @@
 //! that a read of its own would find. Decision 0087 has the reasons.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use crate::node::overload::transit;
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_net::Status;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::quorum::AckSummary;
-use coronet_ring::rpc::operation::Verdict;
 use coronet_ring::{KeyspaceId, Subpartition};
-use futures_util::future::select;
+use futures_util::future::{maybe_done, select};
 
-use super::{Reads, write_reply};
+use super::Reads;
 use crate::node::counters::count;
-use crate::node::map::{Map, new_map};
 use crate::node::message::{ClientReply, Operation};
 use crate::node::overload::expected_size::ExpectedSize;
+use crate::node::shard::completion::Success;
 use crate::node::shard::connections::MIN_LARGE_BYTES;
-use crate::node::shard::context::{HEDGE_DELAY, READ_FAILOVER_DELAY, ReadPath};
-use crate::node::shard::error::{RequestError, write_error};
-use crate::node::shard::requests::backlog::measure_timeout;
-use crate::node::shard::requests::outcome::count_known_acks;
-use crate::node::shard::requests::pace::Pace;
+use crate::node::shard::context::{HEDGE_DELAY, READ_FAILOVER_DELAY};
+use crate::node::shard::error::RequestError;
+use crate::node::shard::requests::key_queue::{KeyQueue, Work};
+use crate::node::shard::requests::pace::{Pace, measure_timeout};
+use crate::node::shard::requests::plan::{ReadWay, plan_read};
 use crate::node::shard::requests::router::{HashedKey, KeyTarget, RoutedRequest};
-use crate::node::shard::requests::verdict::describe_failure;
 use crate::node::shard::store::OpenKeyspace;
-use crate::node::{ConnId, NodeEnv, PendingReply, ReplyAddress, to_micros};
+use crate::node::{NodeEnv, PendingReply, to_micros};
 
-/// No shell counts so far. The request id tells the shared reads apart.
-pub(in crate::node::shard::requests) const SHARED_CONN: ConnId = ConnId(u64::MAX - 1);
 /// A read that may be stuck holds up its series for this long, or a quarter of its timeout.
 const MAX_HOLD_TIME: Duration = Duration::from_millis(250);
 /// The last read may exceed the window, so that one of any size runs.
@@ -73,125 +62,59 @@ struct SharedRead<E: NodeEnv> {
     series: Series,
     keyspace: Rc<OpenKeyspace<E>>,
     leaf: Subpartition,
-    /// Empty until its start.
     members: Vec<Member>,
 }
 
-struct ReadResult {
-    object: Result<Option<Vec<u8>>, RequestError>,
-    acks: AckSummary,
-    /// The time by which a linearizable read has found the object alive.
-    tested_at: Option<u64>,
+impl<E: NodeEnv> Work for SharedRead<E> {
+    type Series = Series;
+
+    fn series(&self) -> Option<&Series> {
+        Some(&self.series)
+    }
+
+    fn needs_window(&self) -> bool {
+        true
+    }
+
+    fn combine(&mut self, later: Self) {
+        self.members.extend(later.members);
+    }
 }
 
-#[derive(Default)]
-struct Running {
+struct RunningRead {
+    task: u32,
     /// The whole copy, while the fast path has only the excerpt of one of several members.
     own_copy: Option<Vec<u8>>,
     expected_bytes: usize,
     started_at: Nanos,
-    result: Option<ReadResult>,
-    task: Option<Waker>,
+    hold_time: Duration,
 }
 
 pub(in crate::node::shard::requests) struct SharedReads<E: NodeEnv> {
-    /// Each series with a running read or a place in the line.
-    waiting: RefCell<Map<Series, Vec<Member>>>,
-    running: RefCell<Map<u64, Running>>,
-    line: RefCell<VecDeque<SharedRead<E>>>,
+    waiting: RefCell<KeyQueue<SharedRead<E>>>,
     running_bytes: Cell<usize>,
     expected_size: RefCell<ExpectedSize>,
     pace: RefCell<Pace>,
-    last_id: Cell<u64>,
 }
 
 impl<E: NodeEnv> SharedReads<E> {
     pub(super) fn new() -> Self {
-        let (waiting, running) = (RefCell::new(new_map()), RefCell::new(new_map()));
         SharedReads {
-            waiting,
-            running,
-            line: RefCell::default(),
+            waiting: RefCell::new(KeyQueue::new()),
             running_bytes: Cell::new(0),
             expected_size: RefCell::default(),
             pace: RefCell::default(),
-            last_id: Cell::new(0),
         }
     }
 
-    #[cold]
-    pub fn on_outcome(&self, reply: &PendingReply, outcome: RequestOutcome) {
-        let is_ordered = reply.to.route.is_linearizable();
-        let (object, acks, tested_at) = match outcome {
-            RequestOutcome::Read { object, acks } if !is_ordered => (Ok(object), acks, None),
-            RequestOutcome::Read { object: Some(bytes), acks }
-            | RequestOutcome::Written { context: bytes, acks, .. }
-                if let Some(verdict) = Verdict::decode(&bytes) =>
-            {
-                (Ok(verdict.found), acks, Some(verdict.tested_at))
-            }
-            RequestOutcome::Failed(error) => {
-                let told =
-                    if is_ordered { describe_failure(reply, &error) } else { (&error).into() };
-                (Err(told), count_known_acks(&error), None)
-            }
-            _ => (Err(RequestError::damaged_verdict()), AckSummary::default(), None),
-        };
-        self.finish(reply, |_| ReadResult { object, acks, tested_at });
-    }
-
-    /// The other replicas have confirmed this core's copy, of which `sent` may be an excerpt.
-    #[cold]
-    pub fn on_confirmation(
-        &self,
-        reply: &PendingReply,
-        sent: Option<&[u8]>,
-        acks: AckSummary,
-        tested_at: Option<u64>,
-    ) {
-        self.finish(reply, |whole| {
-            let object = Ok(whole.or_else(|| sent.map(<[u8]>::to_vec)));
-            ReadResult { object, acks, tested_at }
-        });
-    }
-
-    fn finish(&self, reply: &PendingReply, build: impl FnOnce(Option<Vec<u8>>) -> ReadResult) {
-        if let Some(read) = self.running.borrow_mut().get_mut(&reply.to.request_id) {
-            read.result = Some(build(read.own_copy.take()));
-            read.task.take().into_iter().for_each(Waker::wake);
-        }
-    }
-
-    async fn wait_for_result(&self, id: u64) {
-        poll_fn(|task| match self.running.borrow_mut().get_mut(&id) {
-            Some(read) if read.result.is_none() => {
-                read.task = Some(task.waker().clone());
-                Poll::Pending
-            }
-            _ => Poll::Ready(()),
-        })
-        .await;
-    }
-
-    /// A series that loses all its requests ends when it is its turn.
     pub fn take_late_reads(&self, now: Nanos) -> Vec<PendingReply> {
-        let (pace, mut waiting) = (self.pace.borrow(), self.waiting.borrow_mut());
-        let is_late = |member: &mut Member| pace.is_late(&member.client.reply, now);
-        let late = waiting.values_mut().flat_map(|members| members.extract_if(.., is_late));
-        late.map(|member| member.client.reply).collect()
-    }
-
-    fn take_waiting(&self, series: &Series) -> Vec<Member> {
-        self.waiting.borrow_mut().get_mut(series).map(std::mem::take).unwrap_or_default()
-    }
-
-    /// Gives the series a place in the line if a request waits, and otherwise ends it.
-    fn advance_series(&self, next: SharedRead<E>) {
-        let mut waiting = self.waiting.borrow_mut();
-        match waiting.get(&next.series).is_none_or(Vec::is_empty) {
-            true => drop(waiting.remove(&next.series)),
-            false => self.line.borrow_mut().push_back(next),
-        }
+        let (pace, mut late) = (self.pace.borrow(), Vec::new());
+        self.waiting.borrow_mut().extract(|read| {
+            let members = read.members.extract_if(.., |it| pace.is_late(&it.client.reply, now));
+            late.extend(members.map(|member| member.client.reply));
+            read.members.is_empty()
+        });
+        late
     }
 
     fn has_room(&self) -> bool {
@@ -213,7 +136,7 @@ impl<E: NodeEnv> SharedReads<E> {
 
     fn can_admit(&self, reply: &PendingReply, now: Nanos) -> bool {
         let max_wait = self.pace.borrow().limit_expected_wait(measure_timeout(reply));
-        self.estimate_wait(reply, self.line.borrow().len(), now) <= max_wait
+        self.estimate_wait(reply, self.waiting.borrow().line_len(), now) <= max_wait
     }
 
     fn can_start(&self, reply: &PendingReply, now: Nanos) -> bool {
@@ -221,8 +144,7 @@ impl<E: NodeEnv> SharedReads<E> {
     }
 
     fn pop_line(&self) -> Option<SharedRead<E>> {
-        let next = self.line.borrow_mut().pop_front_if(|_| self.has_room())?;
-        Some(SharedRead { members: self.take_waiting(&next.series), ..next })
+        self.waiting.borrow_mut().pop(self.has_room())
     }
 }
 
@@ -243,22 +165,18 @@ impl<E: NodeEnv> Reads<E> {
             is_linearizable: reply.to.route.is_linearizable(),
             timeout_class: measure_timeout(reply).as_millis().max(1).ilog2(),
         };
-        let client = request.build_client_reply(keyspace, key.hash, reply);
-        let member = Member { client, request: get };
-        if let Some(waiting) = self.shared.waiting.borrow_mut().get_mut(&series) {
-            waiting.push(member);
-            return Ok(());
-        }
-        if !self.shared.can_admit(reply, request.now) {
+        let is_new = !self.shared.waiting.borrow().has_series(&series);
+        if is_new && !self.shared.can_admit(reply, request.now) {
             count(&self.context.counters().requests_shed);
             return Err(RequestError::overloaded());
         }
-        self.shared.waiting.borrow_mut().insert(series.clone(), vec![member]);
-        let keyspace = Rc::clone(keyspace);
-        let read = SharedRead { series, keyspace, leaf: key.leaf, members: Vec::new() };
-        self.shared.line.borrow_mut().push_back(read);
+        let members = vec![Member { client: routed.to_client_reply(reply), request: get }];
+        let read = SharedRead { series, keyspace: Rc::clone(keyspace), leaf: key.leaf, members };
+        self.shared.waiting.borrow_mut().push(read);
         // With room, the line has no other read.
-        self.shared.pop_line().into_iter().for_each(|read| self.start_shared(read));
+        if is_new && let Some(read) = self.shared.pop_line() {
+            self.start_shared(read);
+        }
         Ok(())
     }
 
@@ -278,13 +196,10 @@ impl<E: NodeEnv> Reads<E> {
     fn start_shared(self: &Rc<Self>, read: SharedRead<E>) {
         // The newest has the current defaults of the keyspace.
         let Some(Member { client, request }) = read.members.last() else {
-            return self.shared.advance_series(read);
+            return self.shared.waiting.borrow_mut().advance_series(read.series);
         };
-        let (env, id) = (self.context.env(), self.shared.last_id.get() + 1);
-        self.shared.last_id.set(id);
-        let core = self.context.me();
-        let to = ReplyAddress { core, conn: SHARED_CONN, request_id: id, ..client.reply.to };
-        let reply = PendingReply { to, is_forwarded: false, ..client.reply };
+        let env = self.context.env();
+        let (task, reply) = self.connections.tasks().open(&client.reply);
         let hold_time = MAX_HOLD_TIME.min(measure_timeout(&reply) / 4);
         let nanos = self.shared.running_bytes.get() as u64 * TRANSFER_NANOS_PER_BYTE;
         let transfer_time = Duration::from_nanos(nanos).min(measure_timeout(&reply) / 8);
@@ -294,40 +209,40 @@ impl<E: NodeEnv> Reads<E> {
             failover_at: to_micros(env.now().after(READ_FAILOVER_DELAY + transfer_time)),
             ..*request
         };
-        let proxy = ClientReply { reply, prefix: client.prefix.clone(), ..*client };
         let expected_bytes = self.shared.estimate_bytes(&client.reply);
         self.shared.running_bytes.update(|total| total + expected_bytes);
-        let mut running = Running { expected_bytes, started_at: env.now(), ..Running::default() };
-        match self.ask_replicas(&read, proxy, request) {
-            Ok(own_copy) => running.own_copy = own_copy,
-            Err(error) => {
-                let acks = AckSummary::default();
-                running.result = Some(ReadResult { object: Err(error), acks, tested_at: None });
-            }
-        }
-        self.shared.running.borrow_mut().insert(id, running);
-        env.spawn(TaskClass::Foreground, Rc::clone(self).finish_shared(read, id, hold_time));
+        let started_at = env.now();
+        let for_task = ClientReply { reply, detail: client.detail.clone(), ..*client };
+        let own_copy = self.ask_replicas(&read, for_task, request).unwrap_or_else(|error| {
+            self.connections.tasks().complete(task, error.into());
+            None
+        });
+        let running = RunningRead { task, own_copy, expected_bytes, started_at, hold_time };
+        env.spawn(TaskClass::Foreground, Rc::clone(self).finish_shared(read, running));
     }
 
-    /// Returns [`Running::own_copy`].
+    /// Returns [`RunningRead::own_copy`].
     fn ask_replicas(
         &self,
         read: &SharedRead<E>,
-        proxy: ClientReply,
+        client: ClientReply,
         request: GetRequest,
     ) -> Result<Option<Vec<u8>>, RequestError> {
         let keyspace = &*read.keyspace;
-        let key = HashedKey { key: &read.series.key, hash: proxy.hash, leaf: read.leaf };
+        let key = HashedKey { key: &read.series.key, hash: client.hash, leaf: read.leaf };
         let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;
         let mut own_copy = None;
-        if self.choose_path(keyspace, key, &request, &replicas) != ReadPath::Remote {
-            let ClientReply { ref reply, conflicts, .. } = proxy;
+        let role = self.router.find_role(keyspace, key.leaf, &replicas);
+        if plan_read(&request, client.address().route.order, &replicas, role)
+            != ReadWay::Coordinator
+        {
+            let ClientReply { ref reply, conflicts, .. } = client;
             let target = KeyTarget { keyspace, key, reply, conflicts };
             let mut is_fast = false;
             let to = || self.router.find_coordinator(key);
             own_copy = self.use_cached_copy(keyspace, key, to, |copy| {
                 is_fast = self.can_use_fast_path(&request, reply)
-                    && self.try_fast_path(&target, &request, &proxy.prefix, copy);
+                    && self.try_fast_path(&target, &request, client.selection(), copy);
                 copy.filter(|_| !is_fast || read.members.len() > 1).map(<[u8]>::to_vec)
             })?;
             if is_fast {
@@ -335,58 +250,42 @@ impl<E: NodeEnv> Reads<E> {
             }
         }
         let operation = Operation::Get { request, own_copy };
-        self.router.start_coordinator(proxy.into(), keyspace, key, operation);
+        self.router.start_coordinator(client, keyspace, key, operation);
         Ok(None)
     }
 
-    async fn finish_shared(self: Rc<Self>, mut read: SharedRead<E>, id: u64, hold_time: Duration) {
+    async fn finish_shared(self: Rc<Self>, mut read: SharedRead<E>, running: RunningRead) {
+        let RunningRead { task, own_copy, expected_bytes, started_at, hold_time } = running;
         let env = self.context.env();
-        select(pin!(self.shared.wait_for_result(id)), pin!(env.sleep(hold_time))).await;
-        let mut members = std::mem::take(&mut read.members);
-        if seeded(Bug::ReaderJoinsLate) {
-            members.extend(self.shared.take_waiting(&read.series));
+        let mut completed = pin!(maybe_done(self.connections.tasks().wait(task)));
+        select(completed.as_mut(), pin!(env.sleep(hold_time))).await;
+        if seeded(Bug::ReaderJoinsLate)
+            && let Some(later) = self.shared.waiting.borrow_mut().take_waiting(&read.series)
+        {
+            read.combine(later);
         }
-        self.shared.advance_series(read);
+        self.shared.waiting.borrow_mut().advance_series(read.series);
         self.start_waiting();
-        self.shared.wait_for_result(id).await;
-        let running = self.shared.running.borrow_mut().remove(&id);
-        let Some(Running { result: Some(result), expected_bytes, started_at, .. }) = running else {
-            return;
-        };
-        if let Ok(object) = &result.object {
-            self.shared.expected_size.borrow_mut().record(object.as_ref().map_or(0, Vec::len));
+        completed.as_mut().await;
+        let Some(mut completion) = completed.take_output() else { return };
+        if let Ok(Success::Confirmed(found)) = &mut completion.result {
+            found.object = own_copy.or(found.object.take());
+        }
+        if let Ok(Success::Read(found) | Success::Confirmed(found)) = &completion.result {
+            self.shared
+                .expected_size
+                .borrow_mut()
+                .record(found.object.as_ref().map_or(0, Vec::len));
         }
         let window_bytes = WINDOW_BYTES.max(self.shared.running_bytes.get());
         self.shared.pace.borrow_mut().record(env.now().since(started_at), window_bytes);
-        for (at, member) in members.iter().enumerate() {
+        for (at, member) in read.members.iter().enumerate() {
             if at > 0 {
                 env.coop().await;
             }
-            self.reply_to_member(&member.client, &result);
+            self.replies.relay_object(&member.client, &completion);
         }
         self.shared.running_bytes.update(|total| total - expected_bytes);
         self.start_waiting();
-    }
-
-    fn reply_to_member(&self, client: &ClientReply, result: &ReadResult) {
-        let ClientReply { reply, hash, conflicts, prefix: selection, .. } = client;
-        let env = self.context.env();
-        let build_header = |status| reply.build_quorum_header(status, &result.acks, env.now());
-        self.connections.send_reply(reply, |out| {
-            let written = result.object.as_ref().map_err(Clone::clone).and_then(|object| {
-                let excerpt = self.cut_excerpt(*hash, object.as_deref(), selection);
-                let object = excerpt.as_deref().or(object.as_deref());
-                self.check_room(reply, object)?;
-                if reply.is_forwarded && !transit::has_room(env, object, || reply.to.core) {
-                    return Err(RequestError::overloaded());
-                }
-                let mut view = self.build_object_view(reply, *hash, *conflicts, env.now());
-                view.now = result.tested_at.unwrap_or(view.now);
-                write_reply(reply, &build_header(Status::Ok), view, object, out)
-            });
-            if let Err(error) = written {
-                write_error(out, &build_header(error.code.into()), &error);
-            }
-        });
     }
 }

@@ -1,7 +1,7 @@
 //! The mutations that wait for the lock of a key are applied, stored and replicated together.
 //!
 //! A *group* has one place in the queue of the key, and takes further mutations until its turn. Each
-//! has its own dot, receipt and result; a proxy collects the acknowledgments for all.
+//! has its own dot, receipt and result; a task collects the acknowledgments for all.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -11,26 +11,26 @@ use std::time::Duration;
 
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
-use coronet_net::codec::ChangeFormat;
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::Change;
 use coronet_ring::data_types::{AppliedGroup, Mutation, can_apply_together};
 use coronet_ring::rpc::{Note, PutOptions};
-use coronet_ring::{Conflicts, Hlc, KeyspaceId};
+use coronet_ring::{Hlc, KeyspaceId};
 use futures_util::future::{maybe_done, select};
 
 use super::Writes;
 use crate::node::counters::count;
 use crate::node::map::{Map, new_map};
-use crate::node::shard::connections::PROXY_CONN;
-use crate::node::shard::context::WritePath;
+use crate::node::message::Waiter;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition, to_user_key};
 use crate::node::shard::error::RequestError;
-use crate::node::shard::requests::backlog::has_waited_too_long;
+use crate::node::shard::requests::key_write::KeyWrite;
 use crate::node::shard::requests::local_write::{LocalWrite, QueuedWrite};
-use crate::node::shard::requests::router::{HashedKey, RoutedRequest};
+use crate::node::shard::requests::pace::measure_timeout;
+use crate::node::shard::requests::plan::{Issuing, choose_issuing};
+use crate::node::shard::requests::router::HashedKey;
 use crate::node::shard::store::{
-    KeyIssuer, KeyUpdate, ObjectWrite, UpdateId, build_delta, is_slow_to_update,
+    KeyIssuer, KeyUpdate, ObjectWrite, OpenKeyspace, UpdateId, build_delta, is_slow_to_update,
 };
 use crate::node::{ClientReply, NodeEnv, Operation, PendingReply};
 
@@ -46,7 +46,7 @@ const MAX_LOOKUP_WAIT: Duration = Duration::from_millis(250);
 /// the rest of the group needs no coordinators of its own.
 struct Lookup<E: NodeEnv> {
     client: PendingReply,
-    proxy: PendingReply,
+    task: u32,
     key: Vec<u8>,
     followers: VecDeque<QueuedWrite<E>>,
 }
@@ -84,11 +84,13 @@ fn gather_kind<E: NodeEnv>(members: &mut VecDeque<QueuedWrite<E>>) {
     let mut passed = BTreeSet::new();
     let candidates = members.drain(..members.len().min(2 * MAX_STEP_MUTATIONS));
     let (ahead, behind): (Vec<_>, Vec<_>) = candidates.partition(|member| {
-        let mutation = member.value.as_deref().and_then(|it| Mutation::decode(it).ok());
+        let mutation = Mutation::decode(&member.write.value).ok();
         let kind = (mutation.is_some_and(|it| it.is_removal()), member.write.context.is_some());
-        let conn = (member.reply.to.core.0, member.reply.to.conn);
-        let is_ahead = *first_kind.get_or_insert(kind) == kind && !passed.contains(&conn);
-        passed.extend((!is_ahead && conn.1 != PROXY_CONN).then_some(conn));
+        let to = &member.reply.to;
+        let conn = (to.waiter == Waiter::Client).then_some((to.core.0, to.conn));
+        let is_ahead = *first_kind.get_or_insert(kind) == kind
+            && conn.is_none_or(|conn| !passed.contains(&conn));
+        passed.extend(conn.filter(|_| !is_ahead));
         is_ahead
     });
     ahead.into_iter().chain(behind).rev().for_each(|member| members.push_front(member));
@@ -96,32 +98,38 @@ fn gather_kind<E: NodeEnv>(members: &mut VecDeque<QueuedWrite<E>>) {
 
 impl<E: NodeEnv> Writes<E> {
     /// Whether the mutation has to wait for its key, and can share a step with others.
-    pub(super) fn can_join_group(
+    #[inline(never)]
+    pub(super) fn must_join_group(
         &self,
-        routed: &RoutedRequest<'_, E>,
-        change: &Change<'_>,
+        keyspace: &OpenKeyspace<E>,
+        write: &KeyWrite<'_>,
         engine_key: &[u8],
     ) -> bool {
-        let keyspace = routed.keyspace;
         let is_slow = || {
             let read =
                 keyspace.tree.get_latest_cached(engine_key, |it| it.is_some_and(is_slow_to_update));
             matches!(read, Ok(CachedRead::Done(true)))
         };
         (self.store.is_key_locked(keyspace.id, engine_key) || is_slow())
-            && keyspace.can_combine_writes()
-            && can_apply_together(change)
+            && can_apply_together(&write.to_change())
     }
 
     /// Writes to the only copy retain their order, so they pass no other update of the key.
-    pub(super) fn join_group(self: &Rc<Self>, member: QueuedWrite<E>, key: &[u8], path: WritePath) {
+    pub(super) fn join_group(
+        self: &Rc<Self>,
+        member: QueuedWrite<E>,
+        key: &[u8],
+        issuing: Issuing,
+    ) {
         let keyspace = Rc::clone(&member.keyspace);
         let id = (keyspace.id, key.to_vec());
         let last_update = self.store.find_last_update(keyspace.id, key);
         let newest = self.groups.0.borrow().get(&id).cloned();
         if let Some(group) = newest {
             let group = &mut *group.borrow_mut();
-            if group.place.is_some() && (group.place == last_update || path == WritePath::First) {
+            if group.place.is_some()
+                && (group.place == last_update || issuing == Issuing::FirstCopy)
+            {
                 return group.members.push_back(member);
             }
         }
@@ -158,8 +166,11 @@ impl<E: NodeEnv> Writes<E> {
     ) -> Option<Vec<u8>> {
         let now = self.context.env().now();
         members.retain_mut(|member| {
-            member.write.attempt = self.store.dots().build_attempt(member.write.first_attempt);
-            let is_refused = has_waited_too_long(&member.reply, now);
+            member.write.attempt =
+                self.store.dots().build_attempt(member.write.attempt.map(|it| it.first));
+            // With less than a quarter of its time, a write would likely end in doubt.
+            let is_refused =
+                now.since(member.reply.to.arrived) >= measure_timeout(&member.reply) * 3 / 4;
             if is_refused {
                 count(&self.context.counters().requests_shed);
                 self.connections.send_error(&member.reply, &RequestError::overloaded());
@@ -168,18 +179,15 @@ impl<E: NodeEnv> Writes<E> {
         });
         // The replicas may have changed while the group has waited.
         let QueuedWrite { keyspace, write, .. } = members.front()?;
-        let replicas = self.context.replicas(to_leaf(key), keyspace.replication());
-        let path = match self.context.choose_write_path(&write.options, &replicas) {
-            WritePath::First if self.store.is_incomplete(to_partition(key), keyspace) => {
-                WritePath::Remote
-            }
-            path => path,
-        };
-        if path == WritePath::First {
+        let hashed = HashedKey { key: to_user_key(key), hash: write.hash, leaf: to_leaf(key) };
+        let set = self.context.replicas(hashed.leaf, keyspace.replication());
+        let replicas = self.router.describe_replicas((keyspace, hashed), &set, now);
+        let issuing = choose_issuing(&write.options, &replicas);
+        if issuing == Issuing::FirstCopy {
             gather_kind(members);
         }
-        if let (Ok(stored), true) = (stored, path != WritePath::Remote)
-            && let Some(object) = self.apply_members(members, StoredEntry { key, stored }, path)
+        if let (Ok(stored), true) = (stored, issuing != Issuing::Elsewhere)
+            && let Some(object) = self.apply_members(members, StoredEntry { key, stored }, issuing)
         {
             return Some(object);
         }
@@ -194,22 +202,23 @@ impl<E: NodeEnv> Writes<E> {
             self.connections.send_error(&first.reply, &RequestError::overloaded());
             return None;
         }
-        if path == WritePath::Alone {
+        if issuing == Issuing::OnlyCopy {
             return first.run(&self.store, key, stored);
         }
-        let operation = first.write.to_operation(&first.context, first.value.as_deref());
+        let request = first.write.to_put_request();
+        let operation = Operation::Put { request, is_for_first_replica: false };
         let lags = |member: &QueuedWrite<E>| {
             let Ok(stored) = stored else { return false };
             let (dots, entry) = (self.store.dots(), StoredEntry { key, stored });
             let issuer = KeyIssuer { dots, keyspace: &member.keyspace, entry };
-            issuer.needs_lookup(&member.write.to_change(member.value.as_deref()))
+            issuer.needs_lookup(&member.write.to_change())
         };
         let mut reply = first.reply.clone();
-        if path == WritePath::First && lags(&first) && members.iter().any(lags) {
-            let proxy = self.connections.open_proxy(&reply);
+        if issuing == Issuing::FirstCopy && lags(&first) && members.iter().any(lags) {
+            let (task, to_task) = self.connections.tasks().open(&reply);
             let lookup = Lookup {
-                client: std::mem::replace(&mut reply, proxy.clone()),
-                proxy,
+                client: std::mem::replace(&mut reply, to_task),
+                task,
                 key: key.to_vec(),
                 followers: std::mem::take(members),
             };
@@ -220,15 +229,14 @@ impl<E: NodeEnv> Writes<E> {
     }
 
     async fn finish_lookup(self: Rc<Self>, lookup: Lookup<E>) {
-        let Lookup { client, proxy, key, followers } = lookup;
-        let mut replied = pin!(maybe_done(self.connections.wait_for_proxy(&proxy)));
-        select(replied.as_mut(), pin!(self.context.env().sleep(MAX_LOOKUP_WAIT))).await;
-        followers.into_iter().for_each(|member| self.join_group(member, &key, WritePath::First));
-        replied.as_mut().await;
-        replied
-            .take_output()
-            .iter()
-            .for_each(|got| self.connections.relay_reply(got, &client, None));
+        let Lookup { client, task, key, followers } = lookup;
+        let mut completed = pin!(maybe_done(self.connections.tasks().wait(task)));
+        select(completed.as_mut(), pin!(self.context.env().sleep(MAX_LOOKUP_WAIT))).await;
+        followers.into_iter().for_each(|member| self.join_group(member, &key, Issuing::FirstCopy));
+        completed.as_mut().await;
+        if let Some(completion) = completed.take_output() {
+            self.replies.relay(&ClientReply::without_values(client), &completion);
+        }
     }
 
     /// `None` if nothing was written, because the first member has to run alone.
@@ -236,55 +244,51 @@ impl<E: NodeEnv> Writes<E> {
         self: &Rc<Self>,
         members: &mut VecDeque<QueuedWrite<E>>,
         entry: StoredEntry<'_>,
-        path: WritePath,
+        issuing: Issuing,
     ) -> Option<Vec<u8>> {
         let scratch = &mut *self.scratch.borrow_mut();
-        let group = self.build_object(members, entry, path, &mut scratch.object)?;
+        let group = self.build_object(members, entry, issuing, &mut scratch.object)?;
         let count = group.results.len();
         self.store.reserve_dots(to_partition(entry.key), count).ok()?;
         entry.key.clone_into(&mut scratch.key);
         scratch.stored_sum =
             ObjectWrite::new(self.store.engine(), entry.key, &[], entry.stored).stored_sum;
-        // The proxy has the latest deadline.
+        // The task has the latest deadline.
         let last = members.range(..count).max_by_key(|member| member.write.options.deadline)?;
         let QueuedWrite { keyspace, write, .. } = last;
-        let local = LocalWrite {
-            store: &self.store,
-            keyspace: keyspace.as_ref(),
-            write,
-            value: last.value.as_deref(),
-        };
+        let local = LocalWrite { store: &self.store, keyspace: keyspace.as_ref(), write };
         // One second step repeats all removals, and is as late as the earliest.
         let attempts = members.range(..count).filter_map(|member| member.write.attempt);
         let attempt = attempts.min_by_key(|attempt| attempt.first);
-        let removal = Change { attempt, token: None, ..write.to_change(Some(&group.removal)) };
+        let removal =
+            Change { attempt, token: None, value: Some(&group.removal), ..write.to_change() };
         let note = FirstStep::describe(&removal, &group.last).map(Note::after_first_step);
-        let proxy = self.connections.open_proxy(&last.reply);
-        let started = match path {
-            WritePath::Alone => local.store_only_copy(scratch, &group.last, &proxy),
+        let (task, reply) = self.connections.tasks().open(&last.reply);
+        let started = match issuing {
+            Issuing::OnlyCopy => local.store_only_copy(scratch, &group.last, &reply),
             _ => local.encode_context(note, &group.last, &mut scratch.context).and_then(|()| {
                 let rpc_id =
                     self.queue_commit(local.store_object(scratch)?, to_partition(entry.key));
-                let delta = build_delta(write.kind, entry.stored, &scratch.object);
+                let delta = build_delta(write.kind(), entry.stored, &scratch.object);
                 let object = scratch.object.clone();
                 let operation =
                     scratch.to_operation(&group.last, (object, delta), &write.options, rpc_id);
-                self.coordinate_member(last, proxy.clone(), entry.key, operation);
+                self.coordinate_member(last, reply.clone(), entry.key, operation);
                 Ok(())
             }),
         };
         if started.is_err() {
-            self.connections.close_proxy(&proxy);
+            self.connections.tasks().cancel(task);
             return None;
         }
         for other in members.range(..count).filter(|it| !std::ptr::eq(*it, last)) {
-            keyspace.client_data.record_write(entry.key, other.value.as_ref().map_or(0, Vec::len));
+            keyspace.client_data.record_write(entry.key, other.write.value.len());
         }
         let replies =
             members.drain(..count).map(|member| member.reply.clone()).zip(group.results).collect();
         self.context
             .env()
-            .spawn(TaskClass::Foreground, Rc::clone(self).relay_results(proxy, replies));
+            .spawn(TaskClass::Foreground, Rc::clone(self).relay_results(task, replies));
         Some(scratch.object.clone())
     }
 
@@ -293,7 +297,7 @@ impl<E: NodeEnv> Writes<E> {
         &self,
         members: &VecDeque<QueuedWrite<E>>,
         entry: StoredEntry<'_>,
-        path: WritePath,
+        issuing: Issuing,
         object: &mut Vec<u8>,
     ) -> Option<AppliedGroup> {
         let QueuedWrite { keyspace, write, .. } = members.front()?;
@@ -302,10 +306,10 @@ impl<E: NodeEnv> Writes<E> {
         let mut changes = Vec::new();
         let mut bytes = 0;
         for member in members.iter().take(MAX_STEP_MUTATIONS) {
-            let change = member.write.to_change(member.value.as_deref());
+            let change = member.write.to_change();
             if bytes > MAX_STEP_BYTES
                 || (PutOptions { deadline, ..member.write.options }) != write.options
-                || (path == WritePath::First && issuer.needs_lookup(&change))
+                || (issuing == Issuing::FirstCopy && issuer.needs_lookup(&change))
             {
                 break;
             }
@@ -324,28 +328,19 @@ impl<E: NodeEnv> Writes<E> {
         operation: Operation,
     ) {
         let key = HashedKey { key: to_user_key(key), hash: member.write.hash, leaf: to_leaf(key) };
-        let client = ClientReply {
-            change_format: ChangeFormat::default(),
-            reply,
-            keyspace: member.keyspace.id,
-            hash: key.hash,
-            conflicts: Conflicts::default(),
-            prefix: Vec::new(),
-        };
-        self.router.start_coordinator(client.into(), &member.keyspace, key, operation);
+        let client = ClientReply::without_values(reply);
+        self.router.start_coordinator(client, &member.keyspace, key, operation);
     }
 
-    async fn relay_results(
-        self: Rc<Self>,
-        proxy: PendingReply,
-        members: Vec<(PendingReply, (Hlc, i64))>,
-    ) {
-        let got = self.connections.wait_for_proxy(&proxy).await;
+    async fn relay_results(self: Rc<Self>, task: u32, members: Vec<(PendingReply, (Hlc, i64))>) {
+        let completion = self.connections.tasks().wait(task).await;
         // A removal that is alone may have found more in its second step.
         let is_alone = members.len() == 1;
         for (reply, (hlc, result)) in members {
-            let result = result.to_le_bytes();
-            self.connections.relay_reply(&got, &reply, (!is_alone).then_some((hlc, &result)));
+            let own = (!is_alone)
+                .then(|| completion.with_own_result(|_| (hlc, result.to_le_bytes().into())));
+            self.replies
+                .relay(&ClientReply::without_values(reply), own.as_ref().unwrap_or(&completion));
         }
     }
 }

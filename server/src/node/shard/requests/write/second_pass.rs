@@ -1,4 +1,4 @@
-//! Executes a write a second time, from its frame.
+//! Executes a write that has waited, by a new plan.
 //!
 //! A write whose stored object is on disk stays on this core while that is read into the cache, so
 //! that it can take the fast path. A mutation on which a majority has agreed goes to more nodes.
@@ -8,13 +8,14 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::node::message::ClientReply;
-use crate::node::request::Order;
 use futures_util::future::select;
 
-use super::{Pass, Writes};
+use super::Writes;
+use crate::node::message::HeldRequest;
+use crate::node::request::Order;
 use crate::node::shard::context::{READ_FAILOVER_DELAY, compute_deadline};
-use crate::node::shard::error::RequestError;
+use crate::node::shard::request::DecodedRequest;
+use crate::node::shard::requests::plan::Pass;
 use crate::node::shard::requests::router::RoutedRequest;
 use crate::node::shard::store::TreeReader;
 use crate::node::task_pool::Job;
@@ -25,19 +26,16 @@ pub(super) struct ColdWrite<E: NodeEnv> {
     writes: Rc<Writes<E>>,
     tree: TreeReader<E>,
     engine_key: Vec<u8>,
-    frame: Vec<u8>,
+    request: HeldRequest,
     reply: PendingReply,
     timeout: Duration,
 }
 
 impl<E: NodeEnv> Job for ColdWrite<E> {
     async fn run(self) {
-        let ColdWrite { writes, tree, engine_key, frame, mut reply, timeout } = self;
+        let ColdWrite { writes, tree, engine_key, request, reply, timeout } = self;
         select(pin!(tree.load(&engine_key)), pin!(writes.context.env().sleep(timeout))).await;
-        if let Err(error) = tree.repeat_reads(|| writes.repeat_write(&frame, &mut reply)) {
-            let now = writes.context.env().now();
-            writes.connections.send_error(&reply, &error.for_client(&reply, now));
-        }
+        tree.repeat_reads(|| writes.resume_write(&request, reply, Pass::Second));
     }
 }
 
@@ -55,7 +53,7 @@ impl<E: NodeEnv> Writes<E> {
             writes: Rc::clone(self),
             tree: keyspace.tree.clone(),
             engine_key,
-            frame: request.frame.to_vec(),
+            request: request.to_held(),
             reply,
             timeout: READ_FAILOVER_DELAY.min(deadline.since(request.now) / 4),
         };
@@ -63,31 +61,33 @@ impl<E: NodeEnv> Writes<E> {
     }
 
     /// Runs on the core of the connection, which has got the outcome of the round.
-    pub fn repeat_after_round(self: &Rc<Self>, client: &ClientReply, order: Order) {
-        let mut reply = client.reply.clone();
+    pub fn repeat_after_round(
+        self: &Rc<Self>,
+        request: &HeldRequest,
+        mut reply: PendingReply,
+        order: Order,
+    ) {
         reply.is_forwarded = false;
         reply.to.route.order = order;
-        if let Err(error) = self.repeat_write(&client.prefix, &mut reply) {
-            self.connections
-                .send_error(&reply, &error.for_client(&reply, self.context.env().now()));
-        }
+        self.resume_write(request, reply, Pass::Second);
     }
 
-    fn repeat_write(
+    /// The age of the write, its keyspace and its replicas may have changed.
+    pub(super) fn resume_write(
         self: &Rc<Self>,
-        frame: &[u8],
-        reply: &mut PendingReply,
-    ) -> Result<(), RequestError> {
-        let state = self.router.decode_again(frame, reply, |request, keyspace, reply| {
-            match self.router.route_key(keyspace, request.body.key().unwrap_or_default(), reply) {
-                Some(key) => self.execute_write(
-                    &RoutedRequest { request, keyspace, key },
-                    reply,
-                    Pass::Second,
-                ),
-                None => self.router.forward_request(request, reply),
-            }
-        });
-        state.map(drop)
+        held: &HeldRequest,
+        mut reply: PendingReply,
+        pass: Pass,
+    ) {
+        let now = self.context.env().now();
+        let started =
+            DecodedRequest::from_held(held, self.context.wire_limits(), now).and_then(|request| {
+                self.router.check_serving(&request, &reply)?;
+                let keyspace = self.store.keyspaces().require_keyspace(request.header.keyspace)?;
+                self.execute_write(&request, &keyspace, &mut reply, pass)
+            });
+        if let Err(error) = started {
+            self.connections.send_error(&reply, &error.for_client(&reply, now));
+        }
     }
 }

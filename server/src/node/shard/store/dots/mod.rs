@@ -22,19 +22,16 @@ use std::rc::Rc;
 
 use coronet_lsm::Engine;
 use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::apply::{Author, WriteClass};
 use coronet_ring::causality::token_clock::TokenClock;
-use coronet_ring::causality::update::{
-    self, AppliedChange, Attempt, Change, ChangeError, WriteKind, WriteTime,
-};
-use coronet_ring::causality::{restore, touch};
-use coronet_ring::data_types::{self, AppliedGroup, Issuer};
-use coronet_ring::{Dot, Hlc, PartitionId};
+use coronet_ring::causality::update::{AppliedChange, Attempt, Change, ChangeError};
+use coronet_ring::data_types::{self, AppliedGroup, Issuer, Surroundings};
+use coronet_ring::{Dot, Hlc, KeyspaceId, PartitionId};
 
 use super::expiring::ExpiringKeyspaces;
 use super::garbage::GarbageIndex;
 use super::keyspaces::OpenKeyspace;
 use crate::node::NodeEnv;
-use crate::node::counters::count;
 use crate::node::message::ClusterTime;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{StoredEntry, to_partition};
@@ -131,15 +128,8 @@ impl<E: NodeEnv> Dots<E> {
             })
         };
         let changes = changes.split(needs_own_step).next()?;
-        let wall_micros = self.engine.wall_micros();
-        let issuer = Issuer {
-            last_dot: self.last_dot(to_partition(key)),
-            now: self.take_timestamp(wall_micros),
-            max_value_bytes: self.context.limits().max_value_bytes,
-            can_have_imports: self.context.can_have_imports(),
-        };
-        let surroundings = self.describe_surroundings(keyspace.id, wall_micros);
-        let mut group = data_types::apply_together(stored?, changes, (issuer, surroundings), into)?;
+        let issuer = self.describe_issuer(keyspace.id, self.take_author(key));
+        let mut group = data_types::apply_together(stored?, changes, issuer, into)?;
         if is_worn(into) {
             worn_key.trim_write(into, &mut group.last).ok()?;
         }
@@ -160,44 +150,53 @@ impl<E: NodeEnv> Dots<E> {
             self.detect_lost_writes(keyspace, entry, context, None);
         }
         let worn_key = || WornKey { dots: self, keyspace: keyspace.id, key };
-        if change.kind == WriteKind::Restore {
-            let applied = restore::apply(stored, change, into)?;
+        let class = WriteClass::of(stored, change);
+        let (trimmed, adapted);
+        let change = match class {
+            WriteClass::Plain | WriteClass::Restore => change,
+            // A single copy needs no reservation.
+            WriteClass::Touch => {
+                adapted = Change {
+                    if_unchanged: change.if_unchanged && self.context.has_peers(),
+                    ..*change
+                };
+                &adapted
+            }
+            WriteClass::Typed => {
+                trimmed = change.context.and_then(|seen| worn_key().trim_context(stored, seen));
+                adapted = Change { context: trimmed.as_ref().or(change.context), ..*change };
+                &adapted
+            }
+        };
+        let author = self.take_author(key);
+        let describe = || self.describe_issuer(keyspace.id, author);
+        let mut applied = class.apply((stored, change), author, describe, into)?;
+        if class == WriteClass::Restore {
             worn_key().trim_object(into)?;
             return Ok(applied);
         }
-        let wall_micros = self.engine.wall_micros();
-        let now = self.take_timestamp(wall_micros);
-        let last_dot = self.last_dot(to_partition(key));
-        let max_value_bytes = self.context.limits().max_value_bytes;
-        let mut applied = match data_types::is_typed_write(stored, change) {
-            true if touch::is_touch(change) => {
-                // A single copy needs no reservation.
-                let if_unchanged = change.if_unchanged && self.context.has_peers();
-                let change = &Change { if_unchanged, ..*change };
-                touch::apply(stored, change, last_dot, wall_micros, into)?
-            }
-            true => {
-                let can_have_imports = self.context.can_have_imports();
-                let issuer = Issuer { last_dot, now, max_value_bytes, can_have_imports };
-                let surroundings = self.describe_surroundings(keyspace.id, wall_micros);
-                let trimmed = change.context.and_then(|seen| worn_key().trim_context(stored, seen));
-                let change = Change { context: trimmed.as_ref().or(change.context), ..*change };
-                data_types::apply_in(stored, &change, issuer, surroundings, into)?
-            }
-            false => {
-                update::apply_at(stored, change, last_dot, WriteTime::new(now, wall_micros), into)?
-            }
-        };
         if is_worn(into) {
             worn_key().trim_write(into, &mut applied)?;
         }
-        applied.check_size(change, into.len(), max_value_bytes)?;
-        if applied.is_retry {
-            count(&self.context.counters().retries_deduplicated);
-        }
-        if applied.siblings > 1 {
-            count(&self.context.counters().siblings_left);
-        }
+        applied.check_size(change, into.len(), self.context.limits().max_value_bytes)?;
+        self.context.counters().count_applied_write(applied.is_retry, applied.siblings > 1);
         Ok(applied)
+    }
+
+    #[inline]
+    fn take_author(&self, engine_key: &[u8]) -> Author {
+        let wall_micros = self.engine.wall_micros();
+        let now = self.take_timestamp(wall_micros);
+        Author { last_dot: self.last_dot(to_partition(engine_key)), now, wall_micros }
+    }
+
+    fn describe_issuer(&self, keyspace: KeyspaceId, author: Author) -> (Issuer, Surroundings) {
+        let issuer = Issuer {
+            last_dot: author.last_dot,
+            now: author.now,
+            max_value_bytes: self.context.limits().max_value_bytes,
+            can_have_imports: self.context.can_have_imports(),
+        };
+        (issuer, self.describe_surroundings(keyspace, author.wall_micros))
     }
 }

@@ -1,14 +1,13 @@
 //! The writes that wait, and the window of bytes that the running ones may have.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::{Consistency, Quorum};
 use coronet_ring::KeyspaceId;
 
-use crate::node::map::{Map, new_map};
 use crate::node::shard::connections::MIN_LARGE_BYTES;
+use crate::node::shard::requests::key_queue::{KeyQueue, Work};
 use crate::node::shard::requests::pace::Pace;
 
 const MIN_WINDOW_BYTES: usize = 1 << 20;
@@ -35,9 +34,10 @@ pub(super) struct Series {
     pub consistency: Consistency,
 }
 
-/// `R`: where a reply goes.
-pub(super) struct HeldWrite<R> {
-    pub frame: Vec<u8>,
+/// `R`: where a reply goes. `Q`: the request.
+pub(super) struct HeldWrite<R, Q> {
+    pub request: Q,
+    pub bytes: usize,
     pub reply: R,
     /// Microseconds since the Unix epoch, if the client has sent them.
     pub first_attempt: Option<u64>,
@@ -46,13 +46,25 @@ pub(super) struct HeldWrite<R> {
     pub absorbed: Vec<R>,
 }
 
-impl<R> HeldWrite<R> {
+impl<R, Q> HeldWrite<R, Q> {
     fn count_bytes(&self) -> usize {
-        Some(self.frame.len()).filter(|bytes| *bytes >= MIN_LARGE_BYTES).unwrap_or(0)
+        if self.needs_window() { self.bytes } else { 0 }
+    }
+}
+
+impl<R, Q> Work for HeldWrite<R, Q> {
+    type Series = Series;
+
+    fn series(&self) -> Option<&Series> {
+        self.series.as_ref()
+    }
+
+    fn needs_window(&self) -> bool {
+        self.bytes >= MIN_LARGE_BYTES
     }
 
     /// The write that was sent last stays: it supersedes all that was acknowledged before either.
-    fn absorb(&mut self, mut other: HeldWrite<R>) {
+    fn combine(&mut self, mut other: Self) {
         let rank = |write: &Self| write.first_attempt.unwrap_or(u64::MAX);
         if rank(&other) >= rank(self) {
             std::mem::swap(self, &mut other);
@@ -76,19 +88,8 @@ pub(super) enum Ending {
     NotStarted,
 }
 
-enum Place<R> {
-    Single(HeldWrite<R>),
-    /// The waiting write of this series.
-    Next(Series),
-}
-
-pub(super) struct WriteQueue<R> {
-    /// Large writes that wait for the window.
-    line: VecDeque<Place<R>>,
-    /// Writes that need no room in the window.
-    small: VecDeque<Place<R>>,
-    /// Each has a running write or a place, and then its waiting write.
-    series: Map<Series, Option<HeldWrite<R>>>,
+pub(super) struct WriteQueue<R, Q> {
+    waiting: KeyQueue<HeldWrite<R, Q>>,
     waiting_bytes: usize,
     max_waiting_bytes: usize,
     running_bytes: usize,
@@ -97,12 +98,10 @@ pub(super) struct WriteQueue<R> {
     overloaded_until: Nanos,
 }
 
-impl<R> WriteQueue<R> {
+impl<R, Q> WriteQueue<R, Q> {
     pub(super) fn new(max_waiting_bytes: usize) -> Self {
         WriteQueue {
-            line: VecDeque::new(),
-            small: VecDeque::new(),
-            series: new_map(),
+            waiting: KeyQueue::new(),
             waiting_bytes: 0,
             max_waiting_bytes,
             running_bytes: 0,
@@ -113,7 +112,7 @@ impl<R> WriteQueue<R> {
     }
 
     pub(super) fn has_series(&self, series: &Series) -> bool {
-        self.series.contains_key(series)
+        self.waiting.has_series(series)
     }
 
     pub(super) fn pace(&self) -> &Pace {
@@ -145,7 +144,7 @@ impl<R> WriteQueue<R> {
         series: Option<&Series>,
         max_wait: Duration,
     ) -> bool {
-        let other = series.and_then(|it| self.series.get(it)?.as_ref());
+        let other = series.and_then(|it| self.waiting.find_waiting(it));
         let ahead = self.waiting_bytes - other.map_or(0, HeldWrite::count_bytes);
         let is_in_time = self.pace.estimate_wait(ahead) <= max_wait;
         bytes < MIN_LARGE_BYTES
@@ -153,60 +152,31 @@ impl<R> WriteQueue<R> {
             || (ahead + bytes <= self.max_waiting_bytes && (is_in_time || other.is_some()))
     }
 
-    pub(super) fn push(&mut self, write: HeldWrite<R>) {
-        self.waiting_bytes += write.count_bytes();
+    pub(super) fn push(&mut self, write: HeldWrite<R, Q>) {
         let Some(series) = write.series.clone() else {
-            let places = if write.count_bytes() > 0 { &mut self.line } else { &mut self.small };
-            return places.push_back(Place::Single(write));
+            self.waiting_bytes += write.count_bytes();
+            return self.waiting.push(write);
         };
-        match self.series.get_mut(&series) {
-            Some(Some(waiting)) => {
-                self.waiting_bytes -= waiting.count_bytes() + write.count_bytes();
-                waiting.absorb(write);
-                self.waiting_bytes += waiting.count_bytes();
-            }
-            Some(none) => *none = Some(write),
-            None => {
-                self.series.insert(series.clone(), Some(write));
-                self.advance_series(series);
-            }
-        }
-    }
-
-    /// Gives the series a place if a write waits, and otherwise ends it.
-    fn advance_series(&mut self, series: Series) {
-        match self.series.get(&series).and_then(Option::as_ref).map(HeldWrite::count_bytes) {
-            Some(0) => self.small.push_back(Place::Next(series)),
-            Some(_) => self.line.push_back(Place::Next(series)),
-            None => drop(self.series.remove(&series)),
-        }
+        let count = |all: &KeyQueue<_>| all.find_waiting(&series).map_or(0, HeldWrite::count_bytes);
+        self.waiting_bytes -= count(&self.waiting);
+        self.waiting.push(write);
+        self.waiting_bytes += count(&self.waiting);
     }
 
     /// Removes the late ones of the large writes that wait, and of the requests that these have absorbed.
     /// A write that is removed takes all its absorbed ones along.
     pub(super) fn take_late(&mut self, is_late: impl Fn(&Pace, &R) -> bool) -> Vec<R> {
-        let (mut late, mut removed) = (Vec::new(), Vec::new());
+        let mut late = Vec::new();
         if self.waiting_bytes == 0 {
             return late;
         }
-        let mut check = |write: &mut HeldWrite<R>| {
-            if write.count_bytes() == 0 {
+        let removed = self.waiting.extract(|write| {
+            if !write.needs_window() {
                 return false;
             }
             late.extend(write.absorbed.extract_if(.., |reply| is_late(&self.pace, reply)));
             is_late(&self.pace, &write.reply)
-        };
-        removed.extend(self.series.values_mut().filter_map(|write| write.take_if(&mut check)));
-        for place in std::mem::take(&mut self.line) {
-            match place {
-                Place::Single(mut write) => match check(&mut write) {
-                    true => removed.push(write),
-                    false => self.line.push_back(Place::Single(write)),
-                },
-                next => self.line.push_back(next),
-            }
-        }
-        self.end_empty_series();
+        });
         for write in removed {
             self.waiting_bytes -= write.count_bytes();
             late.extend(write.absorbed.into_iter().chain([write.reply]));
@@ -214,27 +184,10 @@ impl<R> WriteQueue<R> {
         late
     }
 
-    /// Ends each series that has a place, but no write for it.
-    fn end_empty_series(&mut self) {
-        for places in [&mut self.line, &mut self.small] {
-            places.retain(|place| match place {
-                Place::Next(series) if matches!(self.series.get(series), Some(None)) => {
-                    self.series.remove(series);
-                    false
-                }
-                _ => true,
-            });
-        }
-    }
-
     /// The next write that may start. The caller [returns](Self::release) its permit.
-    pub(super) fn pop(&mut self, now: Nanos) -> Option<(HeldWrite<R>, Permit)> {
+    pub(super) fn pop(&mut self, now: Nanos) -> Option<(HeldWrite<R, Q>, Permit)> {
         // The last write may exceed the window, so that one of any size runs.
-        let has_room = self.running_bytes < self.window_bytes;
-        let write = match self.small.pop_front().or_else(|| self.line.pop_front_if(|_| has_room))? {
-            Place::Single(write) => write,
-            Place::Next(series) => self.series.get_mut(&series)?.take()?,
-        };
+        let write = self.waiting.pop(self.running_bytes < self.window_bytes)?;
         let (bytes, series) = (write.count_bytes(), write.series.clone());
         self.waiting_bytes -= bytes;
         self.running_bytes += bytes;
@@ -244,20 +197,20 @@ impl<R> WriteQueue<R> {
 
     /// Lets the next write of the series run beside this one, as far as the window allows.
     pub(super) fn pass_series(&mut self, permit: &mut Permit) {
-        permit.series.take().into_iter().for_each(|series| self.advance_series(series));
+        permit.series.take().into_iter().for_each(|series| self.waiting.advance_series(series));
     }
 
     /// The window grows while writes wait and the running ones are in time, and shrinks otherwise.
     pub(super) fn release(&mut self, permit: Permit, ending: Ending, now: Nanos) {
         let Permit { bytes, window_bytes, series, started_at } = permit;
         self.running_bytes -= bytes;
-        series.into_iter().for_each(|series| self.advance_series(series));
+        series.into_iter().for_each(|series| self.waiting.advance_series(series));
         let Ending::Ran { timeout } = ending else { return };
         let is_overloaded = now < self.overloaded_until;
         let divisor = if is_overloaded { OVERLOADED_SLOW_DIVISOR } else { SLOW_DIVISOR };
         if now.since(started_at) >= MIN_SLOW_TIME.max(timeout / divisor) {
             self.window_bytes = self.window_bytes.saturating_sub(bytes).max(MIN_WINDOW_BYTES);
-        } else if !self.line.is_empty() {
+        } else if self.waiting.line_len() > 0 {
             self.window_bytes = (self.window_bytes + bytes / 4).min(MAX_WINDOW_BYTES);
         }
         if bytes > 0 {
@@ -268,13 +221,15 @@ impl<R> WriteQueue<R> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
 
     const MIB: usize = 1 << 20;
     const SECOND: Duration = Duration::from_secs(1);
     const RAN: Ending = Ending::Ran { timeout: Duration::from_secs(4) };
 
-    fn build_write(id: u64, bytes: usize, key: Option<&str>) -> HeldWrite<u64> {
+    fn build_write(id: u64, bytes: usize, key: Option<&str>) -> HeldWrite<u64, ()> {
         let series = key.map(|key| Series {
             keyspace: KeyspaceId::DEFAULT,
             key: key.into(),
@@ -282,7 +237,8 @@ mod tests {
             consistency: Consistency::default(),
         });
         HeldWrite {
-            frame: vec![0; bytes],
+            request: (),
+            bytes,
             reply: id,
             first_attempt: Some(id),
             series,
@@ -290,7 +246,7 @@ mod tests {
         }
     }
 
-    fn pop_all(queue: &mut WriteQueue<u64>, now: Nanos) -> Vec<(HeldWrite<u64>, Permit)> {
+    fn pop_all(queue: &mut WriteQueue<u64, ()>, now: Nanos) -> Vec<(HeldWrite<u64, ()>, Permit)> {
         std::iter::from_fn(|| queue.pop(now)).collect()
     }
 
@@ -309,7 +265,10 @@ mod tests {
         let (write, permit) = queue.pop(Nanos(0)).unwrap();
         assert_eq!((write.reply, write.absorbed), (5, vec![2, 3, 4]));
         queue.release(permit, RAN, Nanos(0));
-        assert_eq!((queue.series.len(), queue.waiting_bytes, queue.running_bytes), (0, 0, 0));
+        assert_eq!(
+            (queue.waiting.is_empty(), queue.waiting_bytes, queue.running_bytes),
+            (true, 0, 0)
+        );
     }
 
     #[test]
@@ -346,13 +305,13 @@ mod tests {
             started.extend(write.absorbed.into_iter().chain([write.reply]));
             queue.release(permit, RAN, Nanos(0));
         }
-        assert_eq!((started, queue.series.len()), (vec![9, 3, 7, 8], 0));
+        assert_eq!((started, queue.waiting.is_empty()), (vec![9, 3, 7, 8], true));
     }
 
     #[test]
     fn queue_is_short_from_the_first_refusal_until_a_calm_second() {
         for (seconds_per_mib, expected) in [(0.11, [25, 10, 10, 25]), (0.001, [128, 32, 32, 128])] {
-            let mut queue = WriteQueue::<u64>::new(128 * MIB);
+            let mut queue = WriteQueue::<u64, ()>::new(128 * MIB);
             (0..100).for_each(|_| queue.pace.record(SECOND.mul_f64(seconds_per_mib), MIB));
             let admitted = [0, 900, 1800, 2900].map(|millis| {
                 queue.waiting_bytes = 0;
