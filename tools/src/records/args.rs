@@ -9,6 +9,7 @@ use coronet_net::client::RequestOptions;
 use coronet_net::{Quorum, QuorumMode};
 use encoding_rs::Encoding;
 
+use super::foreign::Description;
 use crate::common::args::{DurabilityArg, parse_quorum};
 use crate::common::exit::CliError;
 
@@ -18,16 +19,6 @@ pub enum Format {
     Jsonl,
     Csv,
     Tsv,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Exporter {
-    /// COPY TO or SELECT JSON of Cassandra.
-    Cqlsh,
-    /// DataStax Bulk Loader.
-    Dsbulk,
-    /// The CSV of the console. The JSON of DynamoDB needs no --from.
-    Dynamodb,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -73,32 +64,30 @@ pub struct ImportArgs {
     /// The password can also be in REDISCLI_AUTH.
     #[arg(default_value = "-")]
     pub source: PathBuf,
-    /// Read the file as a table that this program has exported.
-    #[arg(long, value_enum, ignore_case = true, value_name = "PROGRAM")]
-    pub from: Option<Exporter>,
+    /// Read a table that cqlsh, dsbulk or dynamodb has exported. List the columns that the file
+    /// leaves unclear, as in 'dsbulk(owner key, id key, data base64)'. A column can be the key,
+    /// value, expiry or ttl, and be written as text, hex or base64.
+    #[arg(long, value_name = "PROGRAM(COLUMN,..)")]
+    pub from: Option<Description>,
     /// Read a file without a byte order mark in this encoding, such as windows-1252.
     #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
     pub encoding: Option<&'static Encoding>,
     /// Name the columns of CSV that has no header, as in key,value,ttl.
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     pub columns: Vec<String>,
-    /// Take the keys from this column or JSON member, not from `key`. A table of Cassandra or
-    /// DynamoDB can have several, as in owner,id.
+    /// Take the keys from this column or JSON member, not from `key`.
     #[arg(long, value_name = "NAME")]
     pub key_column: Option<String>,
     /// Take the values from this column or JSON member, not from `value`.
     #[arg(long, value_name = "NAME")]
     pub value_column: Option<String>,
     /// Take the time at which each key expires from this column or JSON member.
-    #[arg(long, value_name = "NAME|none")]
+    #[arg(long, value_name = "NAME")]
     pub expiry_column: Option<String>,
     /// Read keys, values or both as hexadecimal digits, with or without 0x, as Cassandra writes a blob.
     #[arg(long, value_name = "key,value", value_delimiter = ',', value_parser = ["key", "value"])]
     pub hex: Vec<String>,
-    /// Read keys, values or both as base64, as DSBulk writes a blob.
-    #[arg(long, value_name = "key,value", value_delimiter = ',', value_parser = ["key", "value"])]
-    pub base64: Vec<String>,
-    /// Read keys, values or both as text, even where they look like blobs or escapes of Cassandra.
+    /// Read keys, values or both as text, even where they look like a title, a sum or Cassandra's notation.
     #[arg(long, value_name = "key,value", value_delimiter = ',', value_parser = ["key", "value"])]
     pub text: Vec<String>,
     /// Import only this database from a JSON dump of Redis.
@@ -176,21 +165,26 @@ impl ImportArgs {
         self.value_column.as_deref().unwrap_or("value")
     }
 
-    pub fn expiry_name(&self) -> Option<&str> {
-        self.expiry_column.as_deref().filter(|name| *name != "none")
-    }
-
     /// The encoding that an option gives to the `part`, which is `key` or `value`.
     pub fn find_encoding(&self, part: &str) -> Option<&'static str> {
-        self.list_encodings(part).next()
+        let options = [(&self.hex, "hex"), (&self.text, "utf-8")];
+        options.into_iter().find(|(parts, _)| parts.iter().any(|it| it == part)).map(|it| it.1)
     }
 
-    fn list_encodings(&self, part: &str) -> impl Iterator<Item = &'static str> {
-        let options = [(&self.hex, "hex"), (&self.base64, "base64"), (&self.text, "utf-8")];
-        options
-            .into_iter()
-            .filter(move |(parts, _)| parts.iter().any(|it| it == part))
-            .map(|it| it.1)
+    /// What `--from` says for a table.
+    fn list_column_options(&self) -> [(&'static str, bool); 6] {
+        [
+            ("--columns", !self.columns.is_empty()),
+            ("--key-column", self.key_column.is_some()),
+            ("--value-column", self.value_column.is_some()),
+            ("--expiry-column", self.expiry_column.is_some()),
+            ("--hex", !self.hex.is_empty()),
+            ("--text", !self.text.is_empty()),
+        ]
+    }
+
+    pub fn find_column_option(&self) -> Option<&'static str> {
+        self.list_column_options().into_iter().find(|(_, is_given)| *is_given).map(|it| it.0)
     }
 
     pub fn refuse_db(&self) -> Result<(), CliError> {
@@ -213,8 +207,8 @@ impl ImportArgs {
 
     /// Refuses the options that concern another kind of source.
     pub fn check_options(&self) -> Result<(), CliError> {
-        if ["key", "value"].iter().any(|part| self.list_encodings(part).count() > 1) {
-            return Err(CliError::usage("--hex, --base64 and --text contradict: omit one"));
+        if self.hex.iter().any(|part| self.text.contains(part)) {
+            return Err(CliError::usage("--hex and --text contradict: omit one"));
         }
         let of_csv = [
             ("--delimiter", self.shared.delimiter.is_some()),
@@ -224,12 +218,6 @@ impl ImportArgs {
             ("--format", self.shared.format.is_some()),
             ("--encoding", self.encoding.is_some()),
             ("--from", self.from.is_some()),
-            ("--key-column", self.key_column.is_some()),
-            ("--value-column", self.value_column.is_some()),
-            ("--expiry-column", self.expiry_column.is_some()),
-            ("--hex", !self.hex.is_empty()),
-            ("--base64", !self.base64.is_empty()),
-            ("--text", !self.text.is_empty()),
             ("--db", self.db.is_some()),
             ("--allow-repeats", self.allow_repeats),
             ("--ignore-columns", !self.ignore_columns.is_empty()),
@@ -241,7 +229,8 @@ impl ImportArgs {
             ("--redis-cert", self.redis_cert.is_some()),
         ];
         if self.redis_url().is_some() {
-            return refuse_options(&[&of_csv[..], &of_files].concat(), "Redis");
+            let options = [&of_csv[..], &of_files, &self.list_column_options()].concat();
+            return refuse_options(&options, "Redis");
         }
         refuse_options(&of_redis, "a file")?;
         if self.shared.find_format(&self.source) == Some(Format::Jsonl) {

@@ -329,8 +329,8 @@ impl<'a> Import<'a> {
                 Exit::Data,
                 format!(
                     "keys are repeated with other values, which drops {} of the records: choose a \
-                     --key-column that is unique, in a table of Cassandra or DynamoDB the whole \
-                     primary key as in owner,id; if that loss is right, add --allow-repeats",
+                     --key-column that is unique, or for a table the whole primary key as in \
+                     --from 'cqlsh(owner key, id key)'; if that loss is right, add --allow-repeats",
                     HumanCount(self.displaced)
                 ),
             )),

@@ -1,8 +1,8 @@
 //! Reads JSON. The first object shows which program has written it.
 
-use super::args::{Exporter, ImportArgs};
+use super::args::ImportArgs;
 use super::fields::Fields;
-use super::foreign::{RedisDump, Table, dynamodb};
+use super::foreign::{Description, Exporter, RedisDump, Table, dynamodb};
 use super::lines::{Lines, fail_at};
 use super::names::{MissingNames, find_field};
 use super::queue::Sender;
@@ -44,9 +44,9 @@ pub fn read_records(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Res
 
 impl<'a> Reader<'a> {
     fn choose(first: &str, args: &'a ImportArgs, queue: &'a Sender) -> Result<Self, CliError> {
-        let exporter = args.from.or(dynamodb::is_export(first).then_some(Exporter::Dynamodb));
-        if let Some(exporter) = exporter {
-            return Table::new(exporter, args, queue).map(Reader::Table);
+        let recognize = || dynamodb::is_export(first).then(|| Description::new(Exporter::Dynamodb));
+        if let Some(description) = args.from.clone().or_else(recognize) {
+            return Table::new(description, args, queue).map(Reader::Table);
         }
         if let Some(dump) = RedisDump::recognize(first, args, queue) {
             return Ok(Reader::Redis(dump));

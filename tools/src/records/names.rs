@@ -33,7 +33,7 @@ pub fn find_field(name: &str, args: &ImportArgs) -> Result<Option<Field>, String
         return Ok(None);
     }
     let chosen = [(Field::Key, args.key_name()), (Field::Value, args.value_name())];
-    let expiry = args.expiry_name().map(|name| (Field::ExpiresAt, name));
+    let expiry = args.expiry_column.as_deref().map(|name| (Field::ExpiresAt, name));
     let mut known = chosen.iter().chain(&expiry).chain(&FIELDS[chosen.len()..]);
     if let Some((field, _)) = known.find(|(_, known)| is_same_name(name, known)) {
         return Ok(Some(*field));
@@ -61,8 +61,9 @@ impl<'a> MissingNames<'a> {
     pub fn new(args: &'a ImportArgs) -> Self {
         let ignored = args.ignore_columns.iter().map(|name| ("--ignore-columns", &**name));
         let value = args.value_column.as_deref().map(|name| ("--value-column", name));
-        let expiry = args.expiry_name().map(|name| ("--expiry-column", name));
-        MissingNames(ignored.chain(value).chain(expiry).collect())
+        let expiry = args.expiry_column.as_deref().map(|name| ("--expiry-column", name));
+        let listed = args.from.iter().flat_map(|it| &it.columns).map(|it| ("--from", &*it.name));
+        MissingNames(ignored.chain(value).chain(expiry).chain(listed).collect())
     }
 
     pub fn remove(&mut self, name: &str) {

@@ -28,7 +28,7 @@ pub fn read_source(
     let max_bytes = MAX_LINE_FACTOR * max_value.max(1 << 20);
     let mut lines = Lines::new(open_input(args, bar)?, args.encoding, max_bytes)?;
     lines.advance_to_text()?;
-    if cassandra::is_confirmation(lines.current()) {
+    while cassandra::is_preamble(lines.current()) {
         lines.advance_to_text()?;
     }
     if lines.current().is_empty() {
@@ -41,9 +41,9 @@ pub fn read_source(
         Some(format) => format == Format::Jsonl,
         None => args.columns.is_empty() && lines.current().trim_start().starts_with(['{', '[']),
     };
-    match args.from {
+    match &args.from {
         _ if is_json => json_file::read_records(&mut lines, args, queue),
-        Some(exporter) => table_csv::read_rows(&mut lines, exporter, args, queue),
+        Some(description) => table_csv::read_rows(&mut lines, description, args, queue),
         None => args.refuse_db().and_then(|()| csv::read_records(&mut lines, args, queue)),
     }
 }

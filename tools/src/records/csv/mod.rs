@@ -4,7 +4,7 @@ mod row;
 
 use super::args::ImportArgs;
 use super::fields::{FIELDS, Field, Fields};
-use super::foreign::cassandra::{has_csv_escapes, is_hex_blob};
+use super::foreign::cassandra::{has_csv_escapes, is_hex_blob, is_table_rule};
 use super::lines::{Lines, fail_at};
 use super::names::{MissingNames, TABLE_ADVICE, find_field};
 use super::queue::Sender;
@@ -48,11 +48,6 @@ pub fn read_records(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Res
                 true => Err("the last row ends early: check that the file is complete".into()),
                 false => header.parse_record(&cells, args),
             };
-            if record.as_ref().is_ok_and(|record| is_label_of_sum(&record.key)) {
-                queue.send_note(format!(
-                    "line {line}: the row looks like a sum, and counts as a key"
-                ))?;
-            }
             queue.send_record(Origin::Line(line), record)?;
         }
         lines.advance_to_text()?;
@@ -60,9 +55,15 @@ pub fn read_records(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Res
     Ok(())
 }
 
-fn is_label_of_sum(key: &[u8]) -> bool {
+pub fn is_label_of_sum(text: &str) -> bool {
     let labels = ["total", "totals", "grand total", "subtotal", "sum"];
-    labels.iter().any(|label| key.eq_ignore_ascii_case(label.as_bytes()))
+    labels.iter().any(|label| text.trim_end_matches(':').eq_ignore_ascii_case(label))
+}
+
+/// A spreadsheet adds empty cells to a title. Then only its capital and its spaces tell it from a
+/// key with an empty value.
+pub fn is_like_title(text: &str) -> bool {
+    !text.trim().starts_with(char::is_lowercase) && text.trim().contains(' ')
 }
 
 fn is_blank(cell: &Cell<'_>) -> bool {
@@ -72,6 +73,10 @@ fn is_blank(cell: &Cell<'_>) -> bool {
 /// An error ends the import, because the start of the next row is unknown.
 pub fn read_row(lines: &mut Lines, row: &mut Row) -> Result<(), CliError> {
     let line = lines.number();
+    if is_table_rule(lines.current()) {
+        let cause = "the file is a table for the screen: export CSV, or in cqlsh use SELECT JSON";
+        return Err(fail_at(line, cause));
+    }
     row.clear();
     let cause = loop {
         match row.push_line(lines.current()) {
@@ -184,8 +189,7 @@ impl Header {
         Ok(Header { delimiter, columns, is_padded })
     }
 
-    /// A title is a comment, or has one cell. A spreadsheet adds empty cells to it; then only its
-    /// capital and its spaces tell it from a key with an empty value.
+    /// A title is a comment, or has one cell.
     fn is_like_row(&self, line: &str) -> bool {
         let mut row = Row::new(self.delimiter, Quoting::Doubled);
         if line.starts_with("# ") || line.starts_with("sep=") {
@@ -198,10 +202,7 @@ impl Header {
         let filled = Vec::from_iter(cells.iter().filter(|cell| !is_blank(cell)));
         match filled[..] {
             [] => false,
-            [only] => {
-                let text = only.text.trim();
-                cells.len() > 1 && (text.starts_with(char::is_lowercase) || !text.contains(' '))
-            }
+            [only] => cells.len() > 1 && !is_like_title(only.text),
             _ => true,
         }
     }
@@ -233,7 +234,22 @@ impl Header {
         })
     }
 
+    /// An export has all fields and quotes each cell, so any key can stand in it.
+    fn refuse_decoration(&self, cells: &[Cell<'_>], args: &ImportArgs) -> Result<(), String> {
+        let is_exported = cells.len() == FIELDS.len() && cells.iter().all(|cell| cell.is_quoted);
+        let key = self.columns.iter().zip(cells).find(|(column, _)| column.1 == Some(Field::Key));
+        let key = key.filter(|_| !is_exported && args.find_encoding("key").is_none());
+        let is_alone = || cells.iter().filter(|cell| !is_blank(cell)).count() == 1;
+        let (text, what) = match key {
+            Some((_, cell)) if is_label_of_sum(cell.text.trim()) => (cell.text, "sum"),
+            Some((_, cell)) if is_like_title(cell.text) && is_alone() => (cell.text, "title"),
+            _ => return Ok(()),
+        };
+        Err(format!("{} can be a {what} or a key: remove the row, or add --text key", quote(text)))
+    }
+
     fn parse_record(&self, cells: &[Cell<'_>], args: &ImportArgs) -> Result<Record, String> {
+        self.refuse_decoration(cells, args)?;
         let escaped = self.list_undeclared(cells, args).find(|(_, text)| has_csv_escapes(text));
         if let Some((part, text)) = escaped {
             return Err(format!(

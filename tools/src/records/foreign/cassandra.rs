@@ -1,8 +1,9 @@
 //! The notations of cqlsh and DSBulk.
 
-use super::{Columns, Datum, Table};
+use super::description::Python;
+use super::{Columns, Datum, Description, Exporter, Refusal, Table};
 use crate::common::exit::CliError;
-use crate::records::args::{Exporter, ImportArgs};
+use crate::records::args::ImportArgs;
 use crate::records::csv::Cell;
 use crate::records::json;
 use crate::records::lines::{Lines, fail_at};
@@ -36,8 +37,8 @@ fn unescape_csv(text: &str) -> Option<String> {
     Some(plain)
 }
 
-/// Undoes how cqlsh prints text.
-fn unescape_text(text: &str) -> Option<String> {
+/// Undoes how cqlsh prints text. A backslash may also stand before the characters `literals`.
+fn unescape_text(text: &str, literals: &str) -> Option<String> {
     let mut plain = String::with_capacity(text.len());
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
@@ -50,7 +51,7 @@ fn unescape_text(text: &str) -> Option<String> {
                 let code = 16 * chars.next()?.to_digit(16)? + chars.next()?.to_digit(16)?;
                 char::from_u32(code)?
             }
-            Some(escaped @ ('\\' | '"')) => escaped,
+            Some(escaped) if escaped == '\\' || literals.contains(escaped) => escaped,
             Some(_) => return None,
         });
     }
@@ -78,27 +79,47 @@ pub(super) fn parse_dsbulk_cell(cell: &Cell<'_>) -> Result<Datum, String> {
 /// Reads the cells of `COPY TO`, which escapes text once to print it, and again as CSV.
 pub(super) struct CopyCells {
     pub delimiter: u8,
-    /// Before Python 3.10, the CSV writer quotes a cell with a backslash and does not escape it.
-    pub is_escaped_once: bool,
+    /// As the description or an earlier cell has shown.
+    pub python: Option<Python>,
 }
 
 impl CopyCells {
-    pub fn parse(&mut self, cell: &Cell<'_>) -> Result<Datum, String> {
-        if cell.text.is_empty() {
-            return Ok(Datum::Null);
+    pub fn unescape(&mut self, cell: &Cell<'_>, table: &Description) -> Result<String, Refusal> {
+        let read = |python| match python {
+            Python::Before310 => unescape_text(cell.text, "\""),
+            Python::From310 => unescape_text(&unescape_csv(cell.text)?, ""),
+        };
+        let python = match self.python {
+            Some(python) => python,
+            None => match (read(Python::Before310), read(Python::From310)) {
+                (old, new) if old == new => Python::From310,
+                (_, None) => *self.python.insert(Python::Before310),
+                _ => *self.python.insert(self.tell_python(cell, table)?),
+            },
+        };
+        Ok(read(python).ok_or_else(|| describe_bad_escape(cell.text))?)
+    }
+
+    /// Both quote a cell with a delimiter, and only the older also one with a backslash.
+    fn tell_python(&self, cell: &Cell<'_>, table: &Description) -> Result<Python, Refusal> {
+        let name =
+            |python| Description { exporter: Exporter::Cqlsh(Some(python)), ..table.clone() };
+        match (cell.is_quoted, cell.text.as_bytes().contains(&self.delimiter)) {
+            (false, _) => Ok(Python::From310),
+            (true, false) => Ok(Python::Before310),
+            (true, true) => Err(Refusal::File(format!(
+                "the backslashes of {} depend on the Python that ran cqlsh: use {} for 3.10 or \
+                 newer, or {} for an older one",
+                quote(cell.text),
+                name(Python::From310),
+                name(Python::Before310)
+            ))),
         }
-        let twice = unescape_csv(cell.text).and_then(|text| unescape_text(&text));
-        let has_needless_quotes = !cell.text.as_bytes().contains(&self.delimiter);
-        self.is_escaped_once |=
-            cell.is_quoted && cell.text.contains('\\') && (twice.is_none() || has_needless_quotes);
-        let text = if self.is_escaped_once { unescape_text(cell.text) } else { twice };
-        let text = text.ok_or_else(|| describe_bad_escape(cell.text))?;
-        Ok(parse_collection(&text).unwrap_or(Datum::Untyped(text)))
     }
 }
 
 /// `{'a', 'b'}`, `{'a': 1}` or `['a']`. Text that is JSON stays as it is.
-fn parse_collection(text: &str) -> Option<Datum> {
+pub(super) fn parse_collection(text: &str) -> Option<Datum> {
     if !text.starts_with(['{', '[']) || serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
     {
         return None;
@@ -208,9 +229,18 @@ pub fn is_select_json(first_line: &str) -> bool {
     first_line.trim() == "[json]"
 }
 
-/// cqlsh prints it for CONSISTENCY, above the rows.
-pub fn is_confirmation(first_line: &str) -> bool {
-    first_line.starts_with("Consistency level set to ")
+/// What cqlsh prints above the rows: for a server of another version, for CONSISTENCY, and for PAGING.
+pub fn is_preamble(line: &str) -> bool {
+    let starts =
+        ["WARNING: cqlsh ", "Consistency level set to ", "Page size: ", "Disabled Query paging"];
+    starts.iter().any(|start| line.starts_with(start))
+}
+
+/// The line below the header of a plain `SELECT`, whose padding hides the spaces of the values.
+pub fn is_table_rule(line: &str) -> bool {
+    line.starts_with("--")
+        && line.contains("-+-")
+        && line.trim_end().chars().all(|c| "-+".contains(c))
 }
 
 /// Reads what cqlsh prints for `SELECT JSON`, from the current line.
@@ -219,13 +249,14 @@ pub fn read_select_json(
     args: &ImportArgs,
     queue: &Sender,
 ) -> Result<(), CliError> {
-    let mut table = Table::new(Exporter::Cqlsh, args, queue)?;
+    let description = args.from.clone().unwrap_or(Description::new(Exporter::Cqlsh(None)));
+    let mut table = Table::new(description, args, queue)?;
     let (mut rows, mut is_complete) = (0_u64, false);
     while !lines.current().is_empty() {
         let (line, text) = (lines.number(), lines.current().trim());
         if text.starts_with('{') {
-            let object = unescape_text(text).ok_or_else(|| describe_bad_escape(text));
-            table.send_row(line, object.and_then(|object| parse_row(&object)))?;
+            let object = unescape_text(text, "").ok_or_else(|| describe_bad_escape(text));
+            table.send_row(line, object.and_then(|it| parse_row(&it)).map_err(Refusal::Row))?;
             (rows, is_complete) = (rows + 1, false);
         } else if text == format!("({rows} rows)") {
             (rows, is_complete) = (0, true);

@@ -7,6 +7,7 @@ use serde_json::value::RawValue;
 use super::{Columns, Datum};
 use crate::records::json;
 use crate::records::lifetime::parse_epoch_seconds;
+use crate::records::names::is_like_lifetime;
 use crate::records::record::{Lifetime, quote};
 
 /// DynamoDB's own limit.
@@ -99,15 +100,19 @@ pub(super) fn parse_cell(text: &str, tag: &str) -> Datum {
     }
 }
 
-/// The usual names. The export does not say which attribute the table's TTL uses.
-pub(super) fn is_ttl_attribute(name: &str) -> bool {
-    let name = name.to_ascii_lowercase().replace(['_', '-'], "");
-    ["ttl", "timetolive", "expiresat", "expireat"].contains(&&*name)
+/// The export does not say which attribute the table's TTL uses. It can be any number that is a
+/// time in the future, or one in the past with a fitting name.
+pub(super) fn can_be_ttl(name: &str, datum: &Datum) -> bool {
+    let (Datum::Json(text) | Datum::Untyped(text)) = datum else { return false };
+    matches!(parse_ttl(text), Lifetime::Until(time) if time > read_clock() || is_like_lifetime(name))
+}
+
+fn read_clock() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// DynamoDB ignores a TTL that is not a recent or future time in seconds.
 pub(super) fn parse_ttl(text: &str) -> Lifetime {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let time = parse_epoch_seconds(text).filter(|time| *time + MAX_TTL_AGE > now);
+    let time = parse_epoch_seconds(text).filter(|time| *time + MAX_TTL_AGE > read_clock());
     time.map_or(Lifetime::OfKeyspace, Lifetime::Until)
 }

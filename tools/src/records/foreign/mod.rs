@@ -2,14 +2,17 @@
 //!
 //! A dump of Redis has keys with types, which `redis` translates into fields. Cassandra and
 //! DynamoDB have rows: `cassandra` and `dynamodb` undo the notation of each cell, and `table`
-//! chooses the key, the value and the lifetime among the columns.
+//! chooses the key, the value and the lifetime among the columns. What a file leaves unclear is
+//! in one option, the `description`: each error about a table prints it with the missing word.
 
 pub mod cassandra;
+mod description;
 pub mod dynamodb;
 mod redis;
 mod table;
 pub mod table_csv;
 
+pub use description::{Description, Exporter};
 pub use redis::{RedisDump, describe_missing_type, is_missing_type};
 pub use table::Table;
 
@@ -33,6 +36,18 @@ enum Datum {
 }
 
 type Columns = Vec<(String, Datum)>;
+
+enum Refusal {
+    Row(String),
+    /// The description lacks something, without which further rows would be misread.
+    File(String),
+}
+
+impl From<String> for Refusal {
+    fn from(cause: String) -> Self {
+        Refusal::Row(cause)
+    }
+}
 
 impl Datum {
     fn as_text(&self) -> Option<&str> {

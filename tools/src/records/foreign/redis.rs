@@ -156,6 +156,11 @@ impl<'a> RedisDump<'a> {
             fields[Field::Key] = Some(key.into());
         }
         fields[Field::Ttl] = match fields[Field::Ttl].take() {
+            // redis-dump-load takes the -1 of a lasting key for milliseconds, and adds it to the time.
+            Some(ttl) if ttl == "-0.001" => {
+                fields[Field::ExpiresAt] = None;
+                Some("never".into())
+            }
             _ if fields[Field::ExpiresAt].is_some() => None,
             Some(ttl) if ttl == "0" => None,
             Some(ttl) if self.layout != Layout::Riot && ttl.parse::<u64>().is_ok() => {

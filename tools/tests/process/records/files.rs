@@ -30,8 +30,7 @@ fn untidy_file_gives_the_result_of_a_clean_one() {
         import(&node.addr, flags, file, 0);
         assert_eq!(export_sorted(&node.addr, ""), jsonl, "file {number}");
     }
-    let sum = import(&node.addr, "", "key,value,type\nTotal,12.0,counter\n", 0);
-    assert_contains(&sum, "line 2: the row looks like a sum");
+    import(&node.addr, "", "key,value,type\ncount,12.0,counter\n", 0);
     let document = r#"{"b": 1.10, "a": 123456789012345678901234567890}"#;
     import(&node.addr, "", format!(r#"{{"key": 7, "value": {document}}}"#), 0);
     assert_eq!(run_line(&node.addr, "get 7"), document);
@@ -117,6 +116,25 @@ fn rows_above_the_header_are_no_title() {
     for title in ["Prices", "Prices of May,\n,", "# stock, May"] {
         import(&node.addr, "", format!("{title}\nkey,value\nmilk,4\n"), 0);
     }
+}
+
+#[test]
+fn sum_or_title_among_the_rows_is_a_key_only_on_request() {
+    let (_scratch, node) = start_node();
+    let addr = &node.addr;
+    let rows = "Prices of May,\nmilk,4\ngreen tea,\n\"Total\",\"4\"\n";
+    for (flags, file) in [("", &*format!("key,value\n{rows}")), ("--columns key,value", rows)] {
+        let text = import(addr, flags, file, 8);
+        assert_contains(&text, "\"Prices of May\" can be a title");
+        assert_contains(
+            &text,
+            "\"Total\" can be a sum or a key: remove the row, or add --text key",
+        );
+        assert_eq!(run_line(addr, "ls --sorted"), "green tea\nmilk\n");
+    }
+    import(addr, "--columns key,value --text key", rows, 0);
+    let exported = run_line(addr, "export --format csv");
+    assert_contains(&import(addr, "--compare", exported, 0), "matched 4 keys");
 }
 
 #[test]

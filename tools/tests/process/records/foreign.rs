@@ -44,7 +44,7 @@ fn dumps_of_redis_need_no_option_and_keep_types_and_lifetimes() {
 ]"#;
     let dump_load = r#"{
   "login": {"type": "string", "value": "token", "ttl": 9.5, "expireat": 4102444800.25},
-  "shelf": {"type": "hash", "value": {"item": "tea", "stock": "3"}},
+  "shelf": {"type": "hash", "value": {"item": "tea", "stock": "3"}, "ttl": -0.001, "expireat": 1700000000.5},
   "colors": {"type": "set", "value": ["red", "blue"]}
 }"#;
     let absolute =
@@ -74,7 +74,9 @@ fn tables_of_cassandra_keep_text_blobs_collections_and_lifetimes() {
     let copy = "1,say \\\"hi\\\"\r\n2,\"a,b\\\\nC:\\\\\\\\new\\\\xa0\"\r\n";
     let copy_of_older_python = "1,say \\\"hi\\\"\r\n2,\"a,b\\nC:\\\\new\\xa0\"\r\n";
     let dsbulk = "id,body\n1,\"say \\\"hi\\\"\"\nid,body\n2,\"a,b\nC:\\\\new\u{a0}\"\n";
-    let select_json = r#"Consistency level set to ALL.
+    let select_json = r#"WARNING: cqlsh was built against 5.0.0, but this server is 5.0.9.  All features may not work!
+Consistency level set to ALL.
+Page size: 7
 
  [json]
 ------------------------------------------------
@@ -86,15 +88,20 @@ fn tables_of_cassandra_keep_text_blobs_collections_and_lifetimes() {
     let blobs = r#"{"key":"/w==","key_encoding":"base64","value":"yv4=","encoding":"base64"}"#;
     let rows = r#"{"key":"ann:7","value":{"owner":"ann","id":7,"tags":["a"],"n":null},"ttl":900}"#;
     for (flags, file, records) in [
-        ("--from cqlsh", copy, notes),
-        ("--from cqlsh", &format!("id,body\r\n{copy}"), notes),
+        ("--from cqlsh-py3.10", copy, notes),
+        ("--from cqlsh-py3.10", &format!("id,body\r\n{copy}"), notes),
         ("--from cqlsh", copy_of_older_python, notes),
         ("--from dsbulk", dsbulk, notes),
         ("", select_json, notes),
-        ("--from cqlsh", "0xff,0xcafe\r\n", blobs),
-        ("--from dsbulk --base64 key,value", "id,data\n/w==,yv4=\n", blobs),
+        ("--from 'cqlsh(id key hex, data hex)'", "0xff,0xcafe\r\n", blobs),
+        ("--from 'dsbulk(id base64, data base64)'", "id,data\n/w==,yv4=\n", blobs),
         ("--from cqlsh", "1,text\r\n2,0xff\r\n", "key,value\n1,text\n2,0xff"),
-        ("--from cqlsh --text value", "1,0xff\r\n", r#"{"key":"1","value":"0xff"}"#),
+        ("--from 'cqlsh(id, body text)'", "1,{'a'}\r\n", "key,value\n1,{'a'}"),
+        // The first cell with a backslash shows which Python has written the second.
+        ("--from cqlsh", "1,\\\\t\r\n2,\",\\\\t\"\r\n", "key,value\n1,\"\t\"\n2,\",\t\""),
+        ("--from cqlsh", "1,\"\\\\t\"\r\n2,\",\\\\t\"\r\n", "key,value\n1,\\t\n2,\",\\t\""),
+        ("--from cqlsh", r#"1,"a,\\\"b""#, r#"{"key":"1","value":"a,\\\"b"}"#),
+        ("--from 'dsbulk(b value, id key)'", "a,id,b\nx,1,y\n", "key,value\n1,y"),
         (
             "--from cqlsh",
             "1,\"{'a, b', 'it''s'}\"\r\n2,{'n': 5}\r\n3,\"['a', 'a']\"\r\n4,{a b}\r\n",
@@ -109,7 +116,7 @@ fn tables_of_cassandra_keep_text_blobs_collections_and_lifetimes() {
             "key,value,ttl\n1,a\\b,900\n2,,\n",
         ),
         (
-            "--from dsbulk --key-column owner,id",
+            "--from 'dsbulk(owner key, id key)'",
             r#"{"owner":"ann","id":7,"tags":["a"],"ttl(tags)":900,"n":null,"ttl(n)":null}"#,
             rows,
         ),
@@ -128,16 +135,13 @@ fn items_of_dynamodb_lose_their_wrappers_and_keep_their_ttl() {
     let document = r#"{"key":"ann:7","expires_at":"2100-01-01T00:00:00Z","value":{"n":12345678901234567890.50,"pk":"ann","sk":7,"b":"/w==","m":{"l":[true,null]},"s":["x"],"ttl":4102444800}}"#;
     let export = format!("{{\"Item\":{item}}}\n");
     let scan = format!("{{\n  \"Items\": [\n    {item}\n  ],\n  \"Count\": 1\n}}\n");
+    let flags = "--from 'dynamodb(pk key, sk key, ttl expiry)'";
     for file in [&export, &scan, &scan.replace(['\n', ' '], ""), item] {
-        assert_contains(&import(addr, "", file, 8), "--key-column");
-        assert_imports(addr, "--key-column pk,sk", file, 0, document);
+        assert_contains(&import(addr, "", file, 8), "--from 'dynamodb(pk key, sk key)'");
+        assert_imports(addr, flags, file, 0, document);
     }
     let page = scan.replace("\"Count\": 1", "\"NextToken\": \"abc\"");
-    assert_contains(&assert_imports(addr, "--key-column pk,sk", &page, 8, document), "only a part");
-    let renamed = |text: &str| text.replace("\"ttl\"", "\"expiration\"");
-    assert_contains(&import(addr, "--key-column pk", renamed(item), 8), "--expiry-column");
-    let flags = "--key-column pk,sk --expiry-column expiration";
-    assert_imports(addr, flags, &renamed(item), 0, &renamed(document));
+    assert_contains(&assert_imports(addr, flags, &page, 8, document), "only a part");
 
     let values = r#"{"Item":{"key":{"B":"YQ=="},"value":{"B":"/w=="},"ttl":{"N":"1000000000"}}}
         {"Item":{"key":{"S":"b"},"value":{"BS":["/w=="]}}}
@@ -145,7 +149,8 @@ fn items_of_dynamodb_lose_their_wrappers_and_keep_their_ttl() {
     let records = r#"{"key":"a","value":"/w==","encoding":"base64"}
         {"key":"b","value":["/w=="],"encoding":"base64","type":"set"}
         {"key":"c","value":"0xff"}"#;
-    assert_imports(addr, "", values, 0, records);
+    let flags = "--from 'dynamodb(ttl expiry)'";
+    assert_imports(addr, flags, values, 0, records);
 
     let console = r#""id","name","tags","ttl"
 "1","Ann","[{""S"":""a""}]","4102444800""#;
@@ -153,7 +158,7 @@ fn items_of_dynamodb_lose_their_wrappers_and_keep_their_ttl() {
     assert_contains(&import(addr, "", console, 8), "--from dynamodb");
     let saved_again = format!(";;;;\n{console}\n").replace(',', ";").replace("\"\n", "\";\n");
     for file in [console, &saved_again] {
-        assert_imports(addr, "--from dynamodb", file, 0, record);
+        assert_imports(addr, flags, file, 0, record);
     }
     assert_imports(
         addr,
@@ -162,6 +167,63 @@ fn items_of_dynamodb_lose_their_wrappers_and_keep_their_ttl() {
         0,
         "key,value\na,a",
     );
+}
+
+/// The options that an error about a table offers.
+fn list_advice(error: &str) -> Vec<String> {
+    let options = error.split("--from ").skip(1).map(|rest| match rest.strip_prefix('\'') {
+        Some(quoted) => quoted.split('\'').next().unwrap(),
+        None => rest.split([' ', ',', '\n']).next().unwrap(),
+    });
+    options.map(|value| format!("--from '{value}'")).collect()
+}
+
+#[test]
+fn unclear_table_is_refused_with_one_option_for_each_reading() {
+    let (_scratch, node) = start_node();
+    let addr = &node.addr;
+    let item = r#"{"id":{"S":"a"},"value":{"S":"b"},"purge on":{"N":"4102444800"}}"#;
+    let cases: [(&str, &str, &[&str]); 9] = [
+        ("dsbulk", "id,data\n1,YWJj\n", &["key,value\n1,abc", "key,value\n1,YWJj"]),
+        ("dsbulk", "id,data\n1,\"\"\n2,YQ==\n", &["key,value\n1,\n2,a", "key,value\n1,\n2,YQ=="]),
+        ("cqlsh", "1,0x61\r\n", &["key,value\n1,a", r#"{"key":"1","value":"0x61"}"#]),
+        (
+            "cqlsh",
+            r#"1,"a,\\n""#,
+            &[r#"{"key":"1","value":"a,\n"}"#, r#"{"key":"1","value":"a,\\n"}"#],
+        ),
+        ("cqlsh", "1,a,b\r\n", &[r#"{"key":"1","value":{"c1":"1","c2":"a","c3":"b"}}"#]),
+        ("dsbulk", "owner,id,n\nann,1,x\n", &["key,value\nann:1,x"]),
+        (
+            "dsbulk",
+            r#"{"id":1,"n":2,"n_ttl":900}"#,
+            &["key,value,ttl\n1,2,900", r#"{"key":"1","value":{"id":1,"n":2,"n_ttl":900}}"#],
+        ),
+        (
+            "dynamodb(id key)",
+            item,
+            &[
+                "key,value,expires_at\na,b,4102444800",
+                r#"{"key":"a","value":{"id":"a","value":"b","purge on":4102444800}}"#,
+            ],
+        ),
+        ("dynamodb", "id,value\nTotal,7\n", &[r#"{"key":"Total","value":7}"#]),
+    ];
+    for (from, file, readings) in cases {
+        let advice = list_advice(&import(addr, &format!("--dry-run --from '{from}'"), file, 8));
+        assert_eq!(advice.len(), readings.len(), "{advice:?} for {file}");
+        for (option, records) in advice.iter().zip(readings) {
+            assert_imports(addr, option, file, 0, records);
+        }
+    }
+    for (flags, message) in [
+        ("--key-column id", "does not apply to a table: list its columns"),
+        ("--from 'dynamodb(id primary)'", "\"primary\" cannot follow \"id\""),
+        ("--from 'dynamodb(a value, b value)'", "one value"),
+        ("--from 'dynamodb(id key, ID)'", "listed twice"),
+    ] {
+        assert_contains(&import(addr, flags, item, 2), message);
+    }
 }
 
 #[test]
@@ -186,14 +248,16 @@ fn what_would_be_stored_as_something_else_is_refused_with_its_cause() {
         ("", "key,value,expiry\n1,a,4102444800\n", "--expiry-column"),
         ("", "key,value,ttl\n1,a,1900000000\n", "--expiry-column ttl"),
         ("--from cqlsh", "1,\r\n", "is null"),
+        ("--from cqlsh", " id | body\n----+------\n  1 |    a\n", "use SELECT JSON"),
         ("--from cqlsh", "ann,hello\r\n", "can be a header or a row"),
-        ("--from cqlsh", "1,a,b\r\n", "--columns"),
-        ("--from dsbulk", "id,data\n1,yv4=\n", "--base64 value or --text value"),
+        ("--from 'cqlsh(id key, a)'", "1,a,b\r\n", "list its 3 columns"),
+        ("--from 'cqlsh(id key, bdy)'", "id,body\r\n1,a\r\n", "no column \"bdy\""),
+        ("--from 'dsbulk(a base64)'", "id,a,b\n1,YQ==,x\n", "a value base64"),
+        ("--from dynamodb", "Items of May,\nid,n\n", "remove any title"),
         ("--from dsbulk", "id,a,b,ttl(a),ttl(b)\n1,x,y,900,\n", "expire at different times"),
-        ("--from dsbulk", "owner,id,a\nann,1,x\n", "the whole primary key"),
         ("--from dsbulk", "apple,1\nid,n\n", "has no header"),
-        ("--from cqlsh --dry-run", "1,a\r\nid,body\r\n", "line 2: the row looks like the header"),
-        ("--from dsbulk --key-column di", "id,a\n1,x\n", "correct --key-column"),
+        ("--from cqlsh --dry-run", "1,a\r\nid,body\r\n", "line 2: the row \"id\" can be a header"),
+        ("--from 'dsbulk(di key)'", "id,a\n1,x\n", "correct --from"),
         (
             "",
             r#"{"Metadata":{"WriteTimestampMicros":"1"},"Keys":{"k":{"S":"a"}}}"#,

@@ -45,7 +45,11 @@ fn import_as_given(addr: &str, flags: &str, input: impl AsRef<[u8]>, code: i32) 
     file.write_all(input.as_ref()).unwrap();
     file.rewind().unwrap();
     let mut command = build_command(addr, &["import"]);
-    check_exit(command.args(flags.split_whitespace()).stdin(file).output().unwrap(), code)
+    for (index, part) in flags.split('\'').enumerate() {
+        let is_quoted = index % 2 == 1;
+        command.args(if is_quoted { vec![part] } else { part.split_whitespace().collect() });
+    }
+    check_exit(command.stdin(file).output().unwrap(), code)
 }
 
 /// The import reads a pipe. All that it prints must fit into another.
