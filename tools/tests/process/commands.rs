@@ -270,6 +270,7 @@ fn command_that_finds_nothing_to_act_on_fails() {
 #[test]
 fn repeating_a_load_needs_no_consent_and_yes_replaces() {
     let site = Site::start();
+    assert_eq!(site.run("load changed").status.code(), Some(2), "it would replace a value");
     let lines = "load tree; load tree; put file text --ttl 1h --lww; delete lab:0; \
         trace replay trace --load; trace replay trace --load; \
         bench --load-only --connections 1 --keys 10 --prefix own/; \

@@ -6,7 +6,7 @@ use crate::cluster::wait_until;
 use crate::support::{Server, find_free_addresses};
 use crate::{
     assert_contains_all, exchange_text, expect_failure, read_stdout, run_line, start_node,
-    wait_for_stdout, wait_for_success,
+    try_line, wait_for_stdout, wait_for_success,
 };
 
 const ADVICE: &str = "run `coronet cluster create`";
@@ -41,6 +41,18 @@ impl Hosts {
 
 fn wait_for_log(node: &Server, text: &str) {
     wait_until(text, || node.read_log().contains(text));
+}
+
+#[test]
+fn node_without_its_volume_grants_no_lock() {
+    let hosts = Hosts::new(1);
+    let node = hosts.start_node(0, "unmounted", "false");
+    wait_until(ADVICE, || {
+        let is_waiting = node.read_log().contains(ADVICE);
+        let put = try_line(&node.addr, "put lock ann --if-absent --deadline-ms 300");
+        assert_eq!(put.status.code(), Some(5), "{put:?}");
+        is_waiting
+    });
 }
 
 #[test]

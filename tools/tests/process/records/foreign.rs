@@ -128,6 +128,39 @@ Page size: 7
 }
 
 #[test]
+fn copy_of_cqlsh_has_the_same_text_under_each_python() {
+    let (_scratch, node) = start_node();
+    // As cqlsh has exported them from Cassandra 5.0.9 under Python 3.11 and 3.9.
+    let rows = [
+        ("ends\\", r"ends\\\\", r#""ends\\""#),
+        ("two\nlines, ok", r#""two\\nlines, ok""#, r#""two\nlines, ok""#),
+        ("\\\"", r#"\\\\\""#, r#""\\\"""#),
+        (
+            r#"{"a":"x\ny","q":"\"z\""}"#,
+            r#""{\"a\":\"x\\\\ny\",\"q\":\"\\\\\"z\\\\\"\"}""#,
+            r#""{\"a\":\"x\\ny\",\"q\":\"\\\"z\\\"\"}""#,
+        ),
+        ("nul\0\x7f\u{a0}", r"nul\\x00\\x7f\\xa0", r#""nul\x00\x7f\xa0""#),
+        ("say \"hi\"", r#"say \"hi\""#, r#"say \"hi\""#),
+        ("a,\\n", r#""a,\\\\n""#, r#""a,\\n""#),
+        ("cr\r\nlf", r"cr\\r\\nlf", r#""cr\r\nlf""#),
+        (" padded ", " padded ", " padded "),
+        ("null", "null", "null"),
+        ("[1, 2]", r#""[1, 2]""#, r#""[1, 2]""#),
+        ("0xcafe", "0xcafe", "0xcafe"),
+    ];
+    let [mut records, mut newer, mut older] = [const { String::new() }; 3];
+    for (id, (text, new, old)) in rows.into_iter().enumerate() {
+        records += &format!("{}\n", serde_json::json!({"key": format!("ann:{id}"), "value": text}));
+        newer += &format!("ann,{id},{new}\r\n");
+        older += &format!("ann,{id},{old}\r\n");
+    }
+    for file in [&newer, &older, &format!("owner,id,body\r\n{newer}")] {
+        assert_imports(&node.addr, "--from 'cqlsh(owner key, id key, body)'", file, 0, &records);
+    }
+}
+
+#[test]
 fn items_of_dynamodb_lose_their_wrappers_and_keep_their_ttl() {
     let (_scratch, node) = start_node();
     let addr = &node.addr;

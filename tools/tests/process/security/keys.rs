@@ -5,7 +5,7 @@ use coronet_net::client::{Client, blocking};
 use super::{ADMIN, SHOP, Site, wait_for_log};
 use crate::cluster::{Cluster, wait_until};
 use crate::support::{find_free_addresses, mask_key};
-use crate::{expect_failure, run_line, start_node};
+use crate::{expect_failure, run_line, start_node, start_node_with};
 
 /// The slow log remembers only the start and the hash of the last two.
 const KEYS: [&str; 4] = [
@@ -104,4 +104,17 @@ fn masked_name_is_the_same_in_a_cluster_and_means_nothing_to_another() {
     let (_scratch, stranger) = start_node();
     run_line(&stranger.addr, &format!("put {KEY} guess"));
     expect_failure(&stranger.addr, &find, 3, "no key has this hash");
+}
+
+#[test]
+fn logs_of_two_clusters_have_different_names_for_one_key() {
+    let [first, second] = [(); 2].map(|()| {
+        let (_scratch, node) = start_node_with(&[("CORONET_MONITOR_SLOW_REQUEST", "1us")]);
+        wait_until("the log has the name", || {
+            run_line(&node.addr, "put reset:4711 value");
+            node.read_log().contains("…")
+        });
+        node.read_log().split(['…', '"']).skip_while(|it| *it != "re").nth(1).unwrap().to_owned()
+    });
+    assert_ne!(first, second);
 }
