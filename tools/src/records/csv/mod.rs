@@ -4,7 +4,7 @@ mod row;
 
 use super::args::ImportArgs;
 use super::fields::{FIELDS, Field, Fields};
-use super::foreign::cassandra::{has_csv_escapes, is_hex_blob, is_table_rule};
+use super::foreign::cassandra::{has_csv_escapes, is_hex_blob};
 use super::lines::{Lines, fail_at};
 use super::names::{MissingNames, TABLE_ADVICE, find_field};
 use super::queue::Sender;
@@ -73,10 +73,6 @@ fn is_blank(cell: &Cell<'_>) -> bool {
 /// An error ends the import, because the start of the next row is unknown.
 pub fn read_row(lines: &mut Lines, row: &mut Row) -> Result<(), CliError> {
     let line = lines.number();
-    if is_table_rule(lines.current()) {
-        let cause = "the file is a table for the screen: export CSV, or in cqlsh use SELECT JSON";
-        return Err(fail_at(line, cause));
-    }
     row.clear();
     let cause = loop {
         match row.push_line(lines.current()) {

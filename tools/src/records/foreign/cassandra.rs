@@ -37,12 +37,13 @@ fn unescape_csv(text: &str) -> Option<String> {
     Some(plain)
 }
 
-/// Undoes how cqlsh prints text. A backslash may also stand before the characters `literals`.
+/// Undoes how cqlsh prints text. The characters `literals` need a backslash, too.
 fn unescape_text(text: &str, literals: &str) -> Option<String> {
     let mut plain = String::with_capacity(text.len());
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         plain.push(match if c == '\\' { Some(chars.next()?) } else { None } {
+            None if literals.contains(c) => return None,
             None => c,
             Some('n') => '\n',
             Some('r') => '\r',
@@ -60,7 +61,8 @@ fn unescape_text(text: &str, literals: &str) -> Option<String> {
 
 fn describe_bad_escape(text: &str) -> String {
     format!(
-        "{} has a backslash or quote that this exporter never writes: check --from",
+        "{} has a backslash or quote that this exporter never writes: check --from, and import the \
+         file as it was exported",
         quote(text)
     )
 }
@@ -234,13 +236,6 @@ pub fn is_preamble(line: &str) -> bool {
     let starts =
         ["WARNING: cqlsh ", "Consistency level set to ", "Page size: ", "Disabled Query paging"];
     starts.iter().any(|start| line.starts_with(start))
-}
-
-/// The line below the header of a plain `SELECT`, whose padding hides the spaces of the values.
-pub fn is_table_rule(line: &str) -> bool {
-    line.starts_with("--")
-        && line.contains("-+-")
-        && line.trim_end().chars().all(|c| "-+".contains(c))
 }
 
 /// Reads what cqlsh prints for `SELECT JSON`, from the current line.

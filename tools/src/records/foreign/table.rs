@@ -133,7 +133,7 @@ impl<'a> Table<'a> {
             None => self.refuse_blobs_in_row(&others).map(|()| format_row(&row))?,
         };
         let lifetime = match expiry.and_then(|(_, datum)| datum.as_text()) {
-            Some(time) if self.is_dynamodb() && is_number(time) => dynamodb::parse_ttl(time),
+            Some(time) if self.is_dynamodb() && is_plain_number(time) => dynamodb::parse_ttl(time),
             Some(time) => parse_expiry(time)?,
             None => combine_ttls(&ttls, single.map_or(&row[..], std::slice::from_ref))?,
         };
@@ -283,8 +283,9 @@ fn describe_null(name: &str) -> String {
     format!("{} is null or missing: give it a value, or remove the row", quote(name))
 }
 
-fn is_number(text: &str) -> bool {
-    text.parse::<f64>().is_ok()
+/// A spreadsheet that writes an exponent has dropped digits.
+fn is_plain_number(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit() || b"-.".contains(&byte))
 }
 
 /// `body` for the column `ttl(body)`.

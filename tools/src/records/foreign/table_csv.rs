@@ -14,6 +14,8 @@ use crate::records::queue::Sender;
 use crate::records::record::quote;
 
 const MAX_EXAMPLE_COLUMNS: usize = 20;
+const PADDED_HEADER: &str = "the header is padded, so the spaces of the values are unclear: import \
+                             the file as it was exported, and in cqlsh use COPY TO or SELECT JSON";
 
 /// Begins at the current line.
 pub fn read_rows(
@@ -41,7 +43,8 @@ pub fn read_rows(
                     let layout = layout.map_err(|cause| fail_at(line, cause))?;
                     let mut table = Table::new(layout.description.clone(), args, queue)?;
                     let names = layout.names.iter().map(|name| dynamodb::split_type(name).0);
-                    table.check_header(names).map_err(|cause| fail_at(line, cause))?;
+                    let advise = |cause| format!("{cause}, or remove any title above the header");
+                    table.check_header(names).map_err(|cause| fail_at(line, advise(cause)))?;
                     none.insert((layout, table))
                 }
             };
@@ -64,9 +67,13 @@ struct Layout {
 
 impl Layout {
     fn new(first: &[Cell<'_>], delimiter: u8, given: &Description) -> Result<Layout, String> {
+        let is_padded = first.iter().any(|cell| cell.text.trim() != cell.text);
         let first = Vec::from_iter(first.iter().map(|cell| cell.text.trim()));
         let mut description = given.clone();
         let names = if has_header(&first, given)? {
+            if is_padded {
+                return Err(PADDED_HEADER.into());
+            }
             first.iter().map(|name| (*name).to_owned()).collect()
         } else {
             if given.columns.is_empty() {

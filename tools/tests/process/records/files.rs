@@ -46,7 +46,7 @@ fn unclear_input_is_reported_with_line_and_cause() {
         (b"key,value,tll\n", "line 1: unknown field \"tll\""),
         (b"key,value\r\n\r\na,Zo\xeb\r\n", "line 3: the text is not UTF-8"),
         (b"key,value\na,1,5\n", "line 2: cell 3"),
-        (b"key,value\n,\"x\ny\"\nTotal\n", "line 4: the value is missing"),
+        (b"key,value\n,\"x\ny\"\nmilk\n", "line 4: the value is missing"),
         (b"key,value\na,\"x\nb,y\n", "line 2: a quote is not closed"),
         (b"key,value\na,\"x\nb,\"y\"\n", "line 2: text follows the closing quote"),
         (b"key,value\na ,1\n", "line 2: \"a \" has spaces"),
