@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use coronet_ring::compact::CompactSort;
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::quorum::QuorumMode;
 use coronet_ring::{NodeId, key_hash};
@@ -231,7 +232,7 @@ pub(super) fn read_nodes(value: &Value) -> Result<Vec<PeerAddress>, String> {
     };
     let nodes: Result<Vec<PeerAddress>, _> = texts.iter().map(|text| text.trim().parse()).collect();
     let mut nodes = nodes.map_err(|_| expected())?;
-    nodes.sort_unstable();
+    nodes.sort_compactly();
     nodes.dedup();
     Ok(nodes)
 }

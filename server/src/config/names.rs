@@ -2,6 +2,8 @@
 
 use toml::Value;
 
+use coronet_ring::compact::CompactSort;
+
 use super::setting::Setting;
 use super::settings::SETTINGS;
 use super::{CREATE_VARIABLE, ConfigError, ENV_PREFIX, retired};
@@ -32,7 +34,7 @@ pub(super) fn flatten_table(table: &toml::Table) -> Vec<(String, &Value)> {
             }
         }
     }
-    found.sort_by(|a, b| a.0.cmp(&b.0));
+    found.sort_compactly_by(|a, b| a.0.cmp(&b.0));
     found
 }
 

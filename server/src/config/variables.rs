@@ -2,6 +2,8 @@
 
 use toml::Value;
 
+use coronet_ring::compact::CompactSort;
+
 use super::names::{count_edits, find_closest_name, find_setting_of_variable, to_variable_name};
 use super::settings::SETTINGS;
 use super::value::read_boolean;
@@ -33,7 +35,7 @@ pub(super) fn apply_variables(
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Result<(), ConfigError> {
     let mut variables: Vec<_> = env.into_iter().collect();
-    variables.sort();
+    variables.sort_compactly();
     for (variable, value) in variables {
         let value = Value::String(value);
         if let Some(name) = find_setting_of_variable(&variable) {
@@ -59,7 +61,7 @@ pub(crate) fn describe_unknown_variables(
 ) -> Option<String> {
     let mut unknown = Vec::from_iter(env.into_iter().map(|(name, _)| name));
     unknown.retain(|name| is_unknown(name) && find_intended_variable(name).is_none());
-    unknown.sort();
+    unknown.sort_compactly();
     let names = unknown.join(", ");
     (!names.is_empty())
         .then(|| format!("ignoring unknown environment variables; correct or unset: {names}"))

@@ -10,6 +10,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use coronet_lsm::env::TaskClass;
+use coronet_ring::compact::CompactSort;
 use futures_util::future::{Either, select};
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement, Task};
 
@@ -71,7 +72,7 @@ impl CoresConfig {
 pub fn available_cpus() -> Vec<usize> {
     let mut cpus: Vec<_> =
         core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|core| core.id).collect();
-    cpus.sort_unstable();
+    cpus.sort_compactly();
     cpus
 }
 

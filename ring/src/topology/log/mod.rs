@@ -43,6 +43,7 @@ use super::VersionRaise;
 use super::document::{Command, CommandError, Topology};
 use super::spread::choose_voter_count;
 use crate::Micros;
+use crate::compact::CompactSort;
 use crate::ids::NodeId;
 use crate::topology::StaleMark;
 pub use codec::STATE_VERSION;
@@ -256,7 +257,7 @@ impl TopologyLog {
         let config = self.raft.config();
         let ids = config.voters.union(&config.new_voters);
         let mut nodes: Vec<_> = ids.filter_map(|id| self.node_ids.get(id).copied()).collect();
-        nodes.sort_unstable();
+        nodes.sort_compactly();
         nodes
     }
 

@@ -40,6 +40,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_peer::{PeerHandshake, PeerMessage};
+use coronet_ring::compact::CompactSort;
 use coronet_ring::rpc::Reply;
 use coronet_ring::{Cycle, Micros, NodeId, PartitionMap};
 
@@ -336,7 +337,7 @@ impl<E: NodeEnv> Coordination<E> {
         self.promote_all(self.fast_requests.list_awaiting(node));
         let mut failed = self.requests.fail_rpcs(node);
         failed.extend(self.turns.list_holders());
-        failed.sort_unstable();
+        failed.sort_compactly();
         failed.dedup();
         for id in failed {
             self.handle_input(id, Input::NodeFailed(node));

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
+use coronet_ring::compact::CompactCollect;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::rpc::{Call, ReplicaError, Reply};
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap};
@@ -104,7 +105,7 @@ impl<E: NodeEnv> Agreements<E> {
             keyspace,
             awaited,
             save,
-            pending: cores.collect(),
+            pending: cores.collect_compactly(),
             deadline: now.after(timeout),
         });
     }
