@@ -307,7 +307,7 @@ fn files_of_an_older_release_are_not_judged() {
         ("verify", "node/gen-000002/core-000", "version 7, this release reads version 11"),
         ("dump", "node/node", "version 1, this release reads version 3"),
         ("dump", "node/keyspaces", "has the keyspaces of"),
-        ("dump", "cluster/member-1/cluster", "version 1, this release reads version 5"),
+        ("dump", "cluster/member-1/cluster", "version 1, this release reads version 6"),
     ] {
         let (out, err) = run_datadir(verb, &[&find_old_sample(name)], 8);
         assert!(err.contains(words) && err.contains("an older release"), "{err}");
