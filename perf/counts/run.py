@@ -37,6 +37,9 @@ COLD_OPTIONS = "--keys 5000 --cache 256KiB --memtable 512KiB"
 # The same in a linearizable keyspace, likewise.
 ORDERED_REQUESTS = {"ordered PUT": "quorum PUT"}
 ORDERED_OPTIONS = "--keys 50000 --linearizable"
+# The same as commands of Redis clients, likewise.
+REDIS_REQUESTS = {"Redis GET": "GET hit", "Redis SET": "durable PUT"}
+REDIS_OPTIONS = "--keys 1000 --redis"
 # A count fails above this factor of its baseline, plus the rounding of the baseline.
 TOLERANCES = {"instructions": 1.02, "allocations": 1.02, "system calls": 2}
 ROUNDING = 0.01
@@ -94,6 +97,8 @@ def count_requests(build):
             counts[name] = count_simulated(simulator, *REQUESTS[cached], COLD_OPTIONS)
         for name, plain in ORDERED_REQUESTS.items():
             counts[name] = count_simulated(simulator, *REQUESTS[plain], ORDERED_OPTIONS)
+        for name, binary in REDIS_REQUESTS.items():
+            counts[name] = count_simulated(simulator, *REQUESTS[binary], REDIS_OPTIONS)
     for count in (1, 3):
         with start_nodes(build, count) as nodes:
             for name, (_, *load) in filter(lambda item: item[1][0] == count, REQUESTS.items()):

@@ -86,6 +86,9 @@ pub struct LoadArgs {
     /// Make the keyspace linearizable, so that each write is a round.
     #[arg(long)]
     linearizable: bool,
+    /// Send GET and SET as Redis clients do, in pipelines of --depth commands.
+    #[arg(long, conflicts_with_all = ["rate", "failures", "join", "r", "w"])]
+    redis: bool,
     /// Measure each window for this many simulated milliseconds.
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=600_000))]
     millis: u32,
@@ -147,6 +150,7 @@ impl LoadArgs {
             r: self.r,
             w: self.w,
             is_linearizable: self.linearizable,
+            is_redis: self.redis,
             window: Duration::from_millis(self.millis.into()),
             has_failures: self.failures,
             is_control_shared,

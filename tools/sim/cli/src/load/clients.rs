@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use coronet_lsm::env::{Env, Nanos};
+use coronet_lsm::env::{Env, Nanos, TaskClass};
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::frame::TOKEN_BYTES;
 use coronet_net::{Op, RequestHeader, Status};
@@ -13,6 +13,7 @@ use coronet_sim::{Rng, Sim, SimEnv};
 use futures_util::future::join_all;
 
 use super::cluster::Cluster;
+use super::redis::{RedisClient, RedisReply};
 use super::{Options, Pace};
 use coronet_sim_cluster::{Client, Reply};
 use coronet_tools::bench::histogram::Latencies;
@@ -63,6 +64,10 @@ pub(super) struct Clients {
     pace_version: Cell<u64>,
     in_flight: Cell<u64>,
     results: RefCell<Results>,
+}
+
+fn format_key(key: u64) -> Vec<u8> {
+    format!("load:{key:019}").into_bytes()
 }
 
 impl Clients {
@@ -148,6 +153,51 @@ impl Clients {
         }
     }
 
+    /// Each node gets as many connections as the binary protocol has.
+    pub fn start_redis(&self, cluster: &Cluster, depth: usize) -> Result<(), String> {
+        let Options { nodes, data_cores, connections, .. } = self.options;
+        for host in (0..nodes).cycle().take(nodes * usize::from(data_cores) * connections) {
+            let client =
+                cluster.transport(host).and_then(|node| RedisClient::connect(&self.env, node));
+            let mut client = client.ok_or(format!("node {} accepts no Redis clients", host + 1))?;
+            let this = Weak::clone(&self.this);
+            self.env.spawn(TaskClass::Foreground, async move {
+                while Self::run_pipeline(&this, &mut client, depth).await.is_some() {}
+                this.upgrade().iter().for_each(|this| this.results.borrow_mut().failed += 1);
+            });
+        }
+        Ok(())
+    }
+
+    /// `None` once the run or the connection has ended.
+    async fn run_pipeline(this: &Weak<Self>, client: &mut RedisClient, depth: usize) -> Option<()> {
+        let sent = this.upgrade()?.queue_pipeline(client, depth);
+        client.send_pipeline().await?;
+        for _ in 0..depth {
+            let reply = client.read_reply().await?;
+            let this = this.upgrade()?;
+            let (nanos, mut results) = (this.env.now().0 - sent.0, this.results.borrow_mut());
+            results.misses += u64::from(matches!(reply, RedisReply::Absent));
+            match reply {
+                RedisReply::Value | RedisReply::Absent => results.gets.record(nanos),
+                RedisReply::Stored => results.puts.record(nanos),
+                RedisReply::Error => results.failed += 1,
+            }
+        }
+        Some(())
+    }
+
+    /// Returns the time.
+    fn queue_pipeline(&self, client: &mut RedisClient, depth: usize) -> Nanos {
+        for _ in 0..depth {
+            match self.draw_call() {
+                (key, Op::Get) => client.queue_command(&[b"GET", &format_key(key)]),
+                (key, _) => client.queue_command(&[b"SET", &format_key(key), &self.value]),
+            }
+        }
+        self.env.now()
+    }
+
     /// Forgets the results since the previous window, except for the failures.
     pub fn start_window(&self) {
         let failed = self.take_results().failed;
@@ -192,9 +242,14 @@ impl Clients {
             self.results.borrow_mut().failed += 1;
             return;
         }
+        let (key, op) = self.draw_call();
+        self.start_call(key, op);
+    }
+
+    fn draw_call(&self) -> (u64, Op) {
         let key = self.rng.borrow_mut().below(self.options.keys);
         let is_read = self.rng.borrow_mut().below(100) < self.options.read_percent;
-        self.start_call(key, if is_read { Op::Get } else { Op::Put });
+        (key, if is_read { Op::Get } else { Op::Put })
     }
 
     fn start_call(&self, key: u64, op: Op) {
@@ -208,7 +263,7 @@ impl Clients {
     }
 
     fn send_attempt(&self, call: Call) {
-        let key = format!("load:{:019}", call.key).into_bytes();
+        let key = format_key(call.key);
         let Some(client) = self.choose_connection(&key) else {
             self.in_flight.update(|count| count - 1);
             self.results.borrow_mut().failed += 1;

@@ -16,6 +16,7 @@
 mod clients;
 mod cluster;
 mod costs;
+mod redis;
 mod storage;
 mod window;
 
@@ -67,6 +68,8 @@ pub struct Options {
     pub w: Quorum,
     /// All requests are ordered.
     pub is_linearizable: bool,
+    /// After the fill, the clients send pipelines of Redis commands. Needs a closed loop that never changes.
+    pub is_redis: bool,
     /// Length of a window under full load.
     pub window: Duration,
     /// Cuts the power of a node, then of its rack, and restores it.
@@ -124,7 +127,10 @@ impl Trials {
 /// not form.
 pub fn run(options: &Options, mut report: impl FnMut(Report)) -> Result<(), String> {
     let Trials { mut cluster, clients } = Trials::start(options)?;
-    clients.set_pace(options.pace);
+    match options.pace {
+        Pace::Depth(depth) if options.is_redis => clients.start_redis(&cluster, depth)?,
+        pace => clients.set_pace(pace),
+    }
     cluster.sim.run_for(WARM_UP_TIME + options.aging);
     let calm = measure_window(&cluster, &clients, "calm", options.window);
     let quiet_rate = calm.window.rate / QUIET_RATE_DIVISOR;

@@ -38,6 +38,7 @@ fn build_options(nodes: usize, pace: Pace) -> Options {
         is_control_shared: false,
         joining: 0,
         is_linearizable: false,
+        is_redis: false,
         partitions: None,
         replicas: None,
         storage: Storage::default(),
@@ -61,6 +62,16 @@ fn closed_loop_saturates_the_core_at_its_service_rate() {
     assert_near(window.rate, 10_000.0);
     assert_near(window.data_core, 1.0);
     assert_eq!(window.misses + window.failed, 0);
+}
+
+#[test]
+fn redis_clients_find_the_filled_keys_and_saturate_the_core() {
+    let options = Options { is_redis: true, ..build_options(1, Pace::Depth(8)) };
+    let window = &run_windows(&options)[0];
+    assert_near(window.data_core, 1.0);
+    assert_eq!(window.misses + window.failed, 0);
+    let window = &run_windows(&Options { has_fill: false, ..options })[0];
+    assert!(window.misses > 0 && window.failed == 0);
 }
 
 #[test]
