@@ -12,6 +12,7 @@ const SHARD: ImportTable = &[
     ("config", &[]),
     ("engine_key", &[]),
     ("error", &[]),
+    ("completion", &[]),
     ("object_view", &[]),
     ("request", &[]),
     ("context", &[]),
@@ -170,7 +171,7 @@ fn check_imports(folder: &str, table: ImportTable, shared: &[&str], wiring: &[&s
 
 #[test]
 fn components_of_the_shard_import_only_lower_rows() {
-    let plain_data = ["config", "engine_key", "error", "object_view", "request"];
+    let plain_data = ["config", "engine_key", "error", "completion", "object_view", "request"];
     check_imports("node::shard", SHARD, &plain_data, &["clients", "messages"]);
 }
 
