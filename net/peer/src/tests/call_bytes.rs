@@ -192,7 +192,7 @@ fn list_verdicts() -> [(&'static str, Vec<u8>); 2] {
     build_context().encode(0, 0, &mut context).unwrap();
     let length = u32::try_from(context.len()).unwrap().to_le_bytes();
     let [hlc, result] = [8, -9_i64].map(i64::to_le_bytes);
-    let written = [&read[..], &hlc, &length, &context, &[1], &result].concat();
+    let written = [&read[..], &hlc, &length, &context, &[1], &result, &[0, 1]].concat();
     [("read", read), ("written", written)]
 }
 

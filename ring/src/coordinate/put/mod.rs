@@ -331,7 +331,7 @@ impl PutCoordinator {
         let mut preface = self.preface.clone();
         if self.maybe_applied {
             // Another issuing replica may have applied the write.
-            debug_assert!(write.token.is_some(), "a write without a token could get two dots");
+            debug_assert!(self.has_token(), "a write without a token could get two dots");
             preface.repetition.get_or_insert(Repetition::Failover);
         }
         self.issuer = at;

@@ -27,7 +27,9 @@ impl CoreMessage {
     pub fn count_transit_bytes(&self) -> usize {
         let value = match self {
             CoreMessage::Reply { frame, .. } => frame,
-            CoreMessage::Request { request, .. } => &request.content,
+            CoreMessage::Request { request, .. } if request.bytes >= MIN_COUNTED_BYTES => {
+                return request.bytes;
+            }
             CoreMessage::Outcome { outcome, .. } => return count_value(outcome.find_read_object()),
             CoreMessage::Control(ControlMessage::Response { response, .. }) => {
                 return response

@@ -28,6 +28,16 @@ enum Way {
     LoneRound,
 }
 
+impl Way {
+    fn count_replicas(self) -> u8 {
+        match self {
+            Way::OnlyCopy | Way::LoneRound => 1,
+            Way::Coordinator => 2,
+            Way::FastPath | Way::Issuer | Way::Backlog | Way::Round => 3,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     BlindPut,
@@ -63,12 +73,7 @@ struct Run {
 
 impl Run {
     fn start(way: Way) -> Self {
-        let setting = if way == Way::Coordinator { "N=2" } else { "N=3" };
-        let mut script = start(setting, None);
-        if matches!(way, Way::OnlyCopy | Way::LoneRound) {
-            script.alter_default_keyspace(&[("n", "1"), ("r", "1"), ("w", "1")]);
-            script.settle();
-        }
+        let mut script = start(&format!("N={}", way.count_replicas()), None);
         if matches!(way, Way::Round | Way::LoneRound) {
             script.alter_default_keyspace(&[("linearizable", "yes")]);
         }
@@ -78,11 +83,7 @@ impl Run {
     /// A new key, of which host 0 is a replica unless the way needs another node.
     fn choose_key(&mut self) -> Vec<u8> {
         let (topology, node) = (self.script.fetch_topology(0), self.script.find_node(0));
-        let n = match self.way {
-            Way::OnlyCopy | Way::LoneRound => 1,
-            Way::Coordinator => 2,
-            _ => 3,
-        };
+        let n = self.way.count_replicas();
         let map = PartitionMap::new(PARTITIONS, 1).unwrap();
         loop {
             self.last_key += 1;

@@ -70,7 +70,7 @@ fn new_cluster_has_its_version_once_it_is_ready() {
     let cluster = Cluster::start::<3>(3);
     for addr in cluster.addresses() {
         wait_until("the node is ready", || fetch_status(&addr).readiness == "ok");
-        assert_eq!(run_json(&addr, "stats")["cluster.version"], 4);
+        assert_eq!(run_json(&addr, "stats")["cluster.version"], 5);
     }
 }
 
