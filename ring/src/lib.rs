@@ -46,7 +46,7 @@ pub use coronet_model::{
     PlacementTable, PlacementTableError, Sibling, SiblingRef, Subpartition, Token, VersionVector,
     key_hash, merge, merge_all, select_visible,
 };
-pub use coronet_model::{bytes, causality, compact, data_types, extensions, hash, ids, leaves};
+pub use coronet_model::{bytes, causality, data_types, extensions, hash, ids, leaves};
 pub use keyspace::Replication;
 pub use topology::Topology;
 

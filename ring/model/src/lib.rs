@@ -5,7 +5,6 @@
 //!
 //! A module imports only those above it in this list:
 //!
-//! * [`compact`]: sorting and collecting with little machine code.
 //! * [`bytes`], [`mod@hash`], [`ids`], [`extensions`]: the fields of formats, the key hash,
 //!   identifiers and units, optional fields.
 //! * [`keyspace`]: the ids of keyspaces.
@@ -20,7 +19,6 @@
 
 pub mod bytes;
 pub mod causality;
-pub mod compact;
 pub mod conditional;
 pub mod extensions;
 pub mod feed;

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 
 use coronet_probe::{Bug, seeded};
 
-use crate::compact::CompactCollect;
 use crate::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums};
 use crate::rpc::Reply;
 use crate::rpc::repair_log::{LogEntry, LogPosition};
@@ -166,7 +165,7 @@ impl Rewind {
         let snapshots = [&self.snapshots[0], &self.snapshots[1]];
         let start = |leaf| (leaf, snapshots.map(|it| History::new(it.sums[usize::from(leaf)])));
         self.pass = Pass {
-            leaves: std::mem::take(&mut self.deferred).iter().map(start).collect_compactly(),
+            leaves: std::mem::take(&mut self.deferred).iter().map(start).collect(),
             positions: snapshots.map(|it| Some(it.head)),
             ..Pass::default()
         };

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::member::{Member, MemberStatus};
 use super::message::ClusterFingerprint;
 use crate::KeyspaceId;
-use crate::compact::CompactCollect;
 use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId};
 use crate::keyspace::{KeyspaceDefinition, KeyspaceError, MAX_KEYSPACES};
@@ -354,7 +353,7 @@ impl Gossip {
         // Reversed, so that of several members with one address the lowest id stays.
         let members = self.members.values().rev().filter(|member| is_alive(member.id));
         let by_address: BTreeMap<&str, &Member> =
-            members.map(|member| (member.peer_address.as_str(), member)).collect_compactly();
+            members.map(|member| (member.peer_address.as_str(), member)).collect();
         let addresses = self.bootstrap.addresses.iter();
         let nodes: Vec<PlacedNode> = addresses
             .map(|address| Some(by_address.get(address.as_str())?.to_placed_node()))

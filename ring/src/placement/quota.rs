@@ -8,7 +8,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::table::PlacedNode;
-use crate::compact::CompactSort;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Quotas {
@@ -122,7 +121,7 @@ fn divide_replicas(
             remainders.push((product % all, held[node], Reverse(nodes[node].id), node, index));
         }
     }
-    remainders.sort_compactly_by(|a, b| b.cmp(a));
+    remainders.sort_unstable_by(|a, b| b.cmp(a));
     for (.., node, rack) in remainders {
         if left > 0 && racks[rack].room > 0 {
             of_node[node] += 1;

@@ -9,7 +9,6 @@ use super::plan::Plan;
 use super::table::{
     EMPTY_SLOT, MAX_NODES, MAX_RACK_BYTES, PlacedNode, PlacementTable, PlacementTableError,
 };
-use crate::compact::CompactSort;
 use crate::ids::Epoch;
 
 /// The first 3 replicas are planned together and before all others, so that longer preference
@@ -33,7 +32,7 @@ pub fn rebalance_table(
     epoch: Epoch,
     mut nodes: Vec<PlacedNode>,
 ) -> Result<PlacementTable, PlacementTableError> {
-    nodes.sort_compactly();
+    nodes.sort();
     let are_distinct = nodes.windows(2).all(|pair| pair[0].id != pair[1].id);
     let has_weight = nodes.iter().any(|node| node.weight > 0);
     if !are_distinct || !has_weight || nodes.len() > MAX_NODES {

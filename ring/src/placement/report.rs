@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::quota::compute_quotas;
 use super::table::PlacementTable;
-use crate::compact::CompactSort;
 use crate::ids::NodeId;
 
 /// The replicas that a placement table assigns to one node, compared with its quota.
@@ -83,7 +82,7 @@ pub fn measure_balance(table: &PlacementTable) -> Balance {
     for subpartition in table.subpartitions() {
         let mut racks: Vec<_> = table.list(subpartition).map(|node| node.rack.as_str()).collect();
         balance.under_replicated += usize::from(racks.len() < max_replicas);
-        racks.sort_compactly();
+        racks.sort_unstable();
         let largest = racks.chunk_by(|a, b| a == b).map(<[_]>::len).max().unwrap_or(0);
         balance.racks_shared += usize::from(largest > 1);
         balance.racks_violated += usize::from(largest > quotas.per_rack);

@@ -7,7 +7,6 @@ use coronet_probe::{Bug, seeded};
 
 use super::message::ClockResponse;
 use crate::Micros;
-use crate::compact::CompactSort;
 use crate::ids::NodeId;
 
 /// Clocks within this distance agree; a larger change is a step.
@@ -146,7 +145,7 @@ impl ClusterClock {
     /// `nodes` counts all nodes of the cluster, reachable or not.
     pub fn choose_time(&mut self, nodes: usize, now: Micros) {
         let mut clocks: Vec<_> = self.estimates().map(|node| node.clock).collect();
-        clocks.sort_compactly();
+        clocks.sort_unstable();
         let median = clocks[(clocks.len() - 1) / 2];
         let agreeing = clocks.iter().filter(|clock| clock.is_near(median)).count();
         let has_majority = agreeing > nodes.max(clocks.len()) / 2;
@@ -190,7 +189,7 @@ impl ClusterClock {
             self.estimates().map(Estimate::rank).max().unwrap_or_default();
         let best = self.estimates().filter(|node| node.rank() == rank);
         let mut times: Vec<_> = best.map(|node| node.time).collect();
-        times.sort_compactly();
+        times.sort_unstable();
         // Of two confirmed times the later one is right: a suspended machine loses time.
         let median = times[(times.len() - usize::from(!is_confirmed)) / 2];
         // Nodes that follow each other exactly would add up their errors.

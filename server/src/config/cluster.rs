@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use coronet_ring::compact::CompactSort;
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::quorum::QuorumMode;
 use coronet_ring::{NodeId, key_hash};
@@ -232,7 +231,7 @@ pub(super) fn read_nodes(value: &Value) -> Result<Vec<PeerAddress>, String> {
     };
     let nodes: Result<Vec<PeerAddress>, _> = texts.iter().map(|text| text.trim().parse()).collect();
     let mut nodes = nodes.map_err(|_| expected())?;
-    nodes.sort_compactly();
+    nodes.sort_unstable();
     nodes.dedup();
     Ok(nodes)
 }

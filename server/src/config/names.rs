@@ -2,8 +2,6 @@
 
 use toml::Value;
 
-use coronet_ring::compact::CompactSort;
-
 use super::setting::Setting;
 use super::settings::SETTINGS;
 use super::{CREATE_VARIABLE, ConfigError, ENV_PREFIX, retired};
@@ -34,7 +32,7 @@ pub(super) fn flatten_table(table: &toml::Table) -> Vec<(String, &Value)> {
             }
         }
     }
-    found.sort_compactly_by(|a, b| a.0.cmp(&b.0));
+    found.sort_by(|a, b| a.0.cmp(&b.0));
     found
 }
 

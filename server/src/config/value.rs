@@ -3,7 +3,6 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use coronet_ring::compact::CompactSort;
 use coronet_text::{parse_duration, parse_size};
 use toml::Value;
 
@@ -158,7 +157,7 @@ fn check_cpus(cpus: Vec<usize>, max: usize) -> Result<Vec<usize>, String> {
         return Err(format!("must list 1 to {max} CPUs"));
     }
     let mut sorted = cpus.clone();
-    sorted.sort_compactly();
+    sorted.sort_unstable();
     sorted.dedup();
     if sorted.len() != cpus.len() {
         return Err("must not list a CPU twice".to_owned());

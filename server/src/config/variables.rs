@@ -2,8 +2,6 @@
 
 use toml::Value;
 
-use coronet_ring::compact::CompactSort;
-
 use super::names::{count_edits, find_closest_name, find_setting_of_variable, to_variable_name};
 use super::settings::SETTINGS;
 use super::value::read_boolean;
@@ -35,7 +33,7 @@ pub(super) fn apply_variables(
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Result<(), ConfigError> {
     let mut variables: Vec<_> = env.into_iter().collect();
-    variables.sort_compactly();
+    variables.sort();
     for (variable, value) in variables {
         let value = Value::String(value);
         if let Some(name) = find_setting_of_variable(&variable) {
@@ -61,7 +59,7 @@ pub(crate) fn describe_unknown_variables(
 ) -> Option<String> {
     let mut unknown = Vec::from_iter(env.into_iter().map(|(name, _)| name));
     unknown.retain(|name| is_unknown(name) && find_intended_variable(name).is_none());
-    unknown.sort_compactly();
+    unknown.sort();
     let names = unknown.join(", ");
     (!names.is_empty())
         .then(|| format!("ignoring unknown environment variables; correct or unset: {names}"))

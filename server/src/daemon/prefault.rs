@@ -10,8 +10,6 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
-use coronet_ring::compact::CompactSort;
-
 use super::allocator::bytes_in_use;
 use crate::config::memory::read_memory_limit;
 use crate::rt::{give_way, spawn_helper_among};
@@ -145,7 +143,7 @@ fn add_arenas(arenas: &mut Vec<Arena>, maps: &str) {
     for mapping in maps.lines().filter_map(parse_arena) {
         let mut from = mapping.start;
         let mut known: Vec<Range<usize>> = arenas.iter().map(|known| known.range.clone()).collect();
-        known.sort_compactly_by_key(|known| known.start);
+        known.sort_unstable_by_key(|known| known.start);
         known.push(mapping.end..mapping.end);
         for known in known.iter().filter(|known| known.end > mapping.start) {
             if known.start.min(mapping.end).saturating_sub(from) >= MIN_ARENA_BYTES {

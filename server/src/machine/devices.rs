@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use coronet_ring::compact::CompactCollect;
-
 use super::{list_dir, read_cpu_list, read_value, to_name};
 
 /// Parts of the names of interrupts that carry no data.
@@ -123,7 +121,7 @@ fn read_interrupts(root: &Path, pci: &Path) -> BTreeMap<usize, Vec<usize>> {
         let cpus = lists.map(|name| read_cpu_list(dir.join(name))).find(|cpus| !cpus.is_empty())?;
         list_dir(dir).iter().any(carries_data).then_some((number, cpus))
     };
-    list_dir(pci.join("msi_irqs")).into_iter().filter_map(read_interrupt).collect_compactly()
+    list_dir(pci.join("msi_irqs")).into_iter().filter_map(read_interrupt).collect()
 }
 
 pub(super) fn find_mount(root: &Path, dir: &Path) -> Option<Mount> {

@@ -12,8 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use coronet_ring::compact::CompactCollect;
-
 pub use devices::{Device, Mount};
 
 /// The kernel's limit.
@@ -130,10 +128,7 @@ fn read_topology(root: &Path) -> BTreeMap<usize, Cpu> {
             is_isolated: isolated.contains(&id),
         }
     };
-    read_cpu_list(system.join("cpu/online"))
-        .into_iter()
-        .map(|id| (id, read_cpu(id)))
-        .collect_compactly()
+    read_cpu_list(system.join("cpu/online")).into_iter().map(|id| (id, read_cpu(id))).collect()
 }
 
 /// The trimmed text of a file of the kernel; empty if it cannot be read.

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coronet_ring::compact::CompactSort;
-
 use super::{Device, Machine};
 
 /// A new node leaves at most 1/8 of its CPUs to interrupts.
@@ -34,7 +32,7 @@ impl Machine {
     pub(crate) fn rank_cpus(&self, cpus: &mut [usize], has_quota: bool) {
         let interrupted = self.list_interrupt_cpus();
         // Interrupts occupy their physical core as a first hyperthread would.
-        cpus.sort_compactly_by_key(|id| (!interrupted.contains(id), *id));
+        cpus.sort_by_key(|id| (!interrupted.contains(id), *id));
         let mut threads = BTreeMap::new();
         let mut ranks = BTreeMap::new();
         for &id in &*cpus {
@@ -44,18 +42,16 @@ impl Machine {
             let is_second_choice = cpu.is_isolated == has_quota;
             ranks.insert(id, (interrupted.contains(&id), is_second_choice, thread, is_far, id));
         }
-        cpus.sort_compactly_by_key(|id| ranks[id]);
+        cpus.sort_by_key(|id| ranks[id]);
     }
 
     /// Returns the CPUs of the data cores and of `control` control cores, each ascending. Control
     /// cores get whole physical cores near the network card.
     pub(crate) fn split_cpus(&self, mut cpus: Vec<usize>, control: usize) -> [Vec<usize>; 2] {
-        cpus.sort_compactly_by_key(|id| {
-            (self.is_near(*id, &self.cards), self.cpu(*id).physical, *id)
-        });
+        cpus.sort_by_key(|id| (self.is_near(*id, &self.cards), self.cpu(*id).physical, *id));
         let mut control = cpus.split_off(cpus.len().saturating_sub(control));
-        cpus.sort_compactly();
-        control.sort_compactly();
+        cpus.sort_unstable();
+        control.sort_unstable();
         [cpus, control]
     }
 

@@ -8,7 +8,6 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use coronet_ring::compact::CompactSort;
 use coronet_ring::coordinate::list::ReplicaLookup;
 use coronet_ring::quorum::{MovingReplica, Peer, ReplicaSet};
 use coronet_ring::{
@@ -265,9 +264,7 @@ impl ReplicaSets {
     }
 
     fn rank_replicas(&self, mut replicas: Vec<Peer>) -> Vec<Peer> {
-        replicas.sort_compactly_by_key(|it| {
-            (it.node != self.me, !it.alive, self.latency_class(it.node))
-        });
+        replicas.sort_by_key(|it| (it.node != self.me, !it.alive, self.latency_class(it.node)));
         replicas
     }
 

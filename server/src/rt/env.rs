@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use coronet_lsm::env::{Env, Nanos, OpenMode, TaskClass};
 use coronet_net::report::MachineStatus;
-use coronet_ring::compact::CompactSort;
 use io_uring::{opcode, squeue, types};
 
 use super::coop::{coop, spawn_detached};
@@ -207,7 +206,7 @@ impl Env for RtEnv {
         let mut entries = fs::read_dir(dir)?
             .map(|entry| entry.map(|entry| entry.path()))
             .collect::<io::Result<Vec<_>>>()?;
-        entries.sort_compactly();
+        entries.sort();
         Ok(entries)
     }
 

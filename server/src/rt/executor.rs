@@ -10,7 +10,6 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use coronet_lsm::env::TaskClass;
-use coronet_ring::compact::CompactSort;
 use futures_util::future::{Either, select};
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement, Task};
 
@@ -72,7 +71,7 @@ impl CoresConfig {
 pub fn available_cpus() -> Vec<usize> {
     let mut cpus: Vec<_> =
         core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|core| core.id).collect();
-    cpus.sort_compactly();
+    cpus.sort_unstable();
     cpus
 }
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::components::{Source, read_crate};
 
 /// A module imports only earlier ones.
-const MODEL_ORDER: &str = "compact bytes hash ids extensions keyspace options causality leaves \
-    placement topology feed conditional";
+const MODEL_ORDER: &str = "bytes hash ids extensions keyspace options causality leaves placement \
+    topology feed conditional";
 /// Begins with what `ring` exports of `ring/model`.
 const RING_ORDER: &str = "coronet_model placement quorum keyspace region topology gossip upgrade \
     time collection rpc feed coordinate consensus anti_entropy migrate";

@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use coronet_ring::compact::CompactSort;
 use coronet_ring::consensus::{Batch, Draft};
 use coronet_wire::{ErrorCode, ReplyFrame, Status};
 
@@ -277,6 +276,6 @@ fn plan_group(
         }
         plans.push(Plan { key: Some(key), batch: Some(Box::new(batch)), shares });
     }
-    plans.sort_compactly_by_key(|plan| plan.shares.last().map(|(at, _)| *at));
+    plans.sort_by_key(|plan| plan.shares.last().map(|(at, _)| *at));
     Ok(plans)
 }

@@ -5,7 +5,6 @@
 //! one has got, and only the command that has deleted it succeeds.
 
 use coronet_ring::Expiry;
-use coronet_ring::compact::CompactSort;
 use coronet_ring::consensus::{Action, Batch, Condition, ConditionalWrite, RecordValue};
 use coronet_wire::codec::{ConditionalReply, GetReply, PutBody};
 use coronet_wire::{ErrorCode, Quorum, ReplyFrame, Status};
@@ -51,7 +50,7 @@ enum Values {
 impl Values {
     fn new(found: &GetReply<'_>) -> Self {
         let mut siblings = Vec::from_iter(found.iter());
-        siblings.sort_compactly_by_key(|it| (!it.typed, it.hlc));
+        siblings.sort_by_key(|it| (!it.typed, it.hlc));
         match &siblings[..] {
             [] => Values::None,
             [only] if !only.typed => Values::Plain(only.value.to_vec(), only.expiry),

@@ -7,7 +7,6 @@
 use coronet_probe::{Bug, seeded};
 
 use super::object::{self, ObjectError, ObjectRef, SiblingRef};
-use crate::compact::CompactSort;
 
 /// A keyspace's policy for concurrent writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -65,12 +64,12 @@ fn can_win(sibling: &SiblingRef<'_>) -> bool {
 fn collect_distinct_values<'a>(object: &ObjectRef<'a>) -> Vec<SiblingRef<'a>> {
     let mut values: Vec<_> = object.values().filter(|sibling| !sibling.typed).collect();
     // Of equal tokens, the smallest dot stays.
-    values.sort_compactly_by_key(|sibling| (sibling.token, sibling.dot));
+    values.sort_by_key(|sibling| (sibling.token, sibling.dot));
     values.dedup_by(|next, first| {
         let is_retry = next.token.is_some() && next.token == first.token;
         is_retry && !seeded(Bug::RetryShownTwice)
     });
-    values.sort_compactly_by_key(|sibling| sibling.dot);
+    values.sort_by_key(|sibling| sibling.dot);
     values
 }
 

@@ -14,7 +14,6 @@ use super::object::{self, Object, ObjectError, ObjectRef, SiblingRef};
 use super::resolve::{Conflicts, select_visible};
 use super::superseded::SupersededWrites;
 use super::update::{AppliedChange, Change, ChangeError, check_age};
-use crate::compact::CompactSort;
 use crate::data_types::rename_actors;
 use crate::{Actor, Hlc};
 
@@ -57,7 +56,7 @@ pub fn encode_parts(
         return Ok(vec![whole]);
     }
     // After an interruption the key must not look deleted.
-    siblings.sort_compactly_by_key(|sibling| sibling.tombstone);
+    siblings.sort_by_key(|sibling| sibling.tombstone);
     let actor = Actor(xxh3_64_with_seed(&whole, 0));
     let parts = (1..).zip(siblings).map(|(counter, sibling)| {
         let sibling = SiblingRef { dot: Dot::new(actor, counter), ..sibling };
@@ -147,7 +146,7 @@ fn rename_object(part: &ObjectRef<'_>, salt: u64) -> Result<Object, ObjectError>
         renamed.context.observe(sibling.dot);
         renamed.siblings.push(sibling);
     }
-    renamed.siblings.sort_compactly_by_key(|sibling| sibling.dot);
+    renamed.siblings.sort_by_key(|sibling| sibling.dot);
     renamed.siblings.dedup_by_key(|sibling| sibling.dot);
     Ok(renamed)
 }

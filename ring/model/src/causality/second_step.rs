@@ -12,7 +12,6 @@ use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef, Token
 use super::update::{
     AppliedChange, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind, issue_dot,
 };
-use crate::compact::CompactSort;
 use crate::data_types::numbers::{is_stamped_as_default, stamp_value};
 use crate::data_types::{self, Mutation, has_earlier_targets};
 
@@ -187,7 +186,7 @@ impl<'a> SecondStep<'a> {
         if own.token.is_some() {
             superseded.link_twin(dot, own.dot);
         }
-        siblings.sort_compactly_by_key(|sibling| sibling.dot);
+        siblings.sort_unstable_by_key(|sibling| sibling.dot);
         superseded.ancestry.record_twin(dot, own.dot, &siblings);
         superseded.mark_repeated(&mut siblings);
         superseded.apply_touches(&mut siblings);

@@ -12,7 +12,6 @@ use super::hlc::Hlc;
 use super::object::{self, ObjectRef, SiblingList, SiblingRef};
 use super::reservation::{self, RESERVED, RESERVED_IN_DOUBT, add_margin};
 use super::update::{AppliedChange, Change, ChangeError, WriteKind, issue_dot};
-use crate::compact::CompactSort;
 use crate::data_types::conversion::{encode_touch, is_converted, touch_state};
 use crate::data_types::read_value;
 use crate::ids::Actor;
@@ -131,7 +130,7 @@ pub fn apply<'a>(
     }
     let (context, dot) = issue_dot(stored.context(), change, last_dot)?;
     siblings.push(build_marker(dot, marker_expiry, &note));
-    siblings.sort_compactly_by_key(|sibling| sibling.dot);
+    siblings.sort_unstable_by_key(|sibling| sibling.dot);
     superseded.touches.record(stored.siblings().filter(is_read).filter(is_live), expiry);
     superseded.apply_touches(&mut siblings);
     superseded.prune_tokens(&siblings);

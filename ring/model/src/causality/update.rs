@@ -23,7 +23,6 @@ use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef, Token};
 use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
-use crate::compact::CompactSort;
 use crate::data_types::MutationError;
 use crate::data_types::numbers::stamp_value;
 
@@ -378,7 +377,7 @@ pub(super) fn apply_decoded(
         mark(Mark::TooManySiblings);
         return Err(ChangeError::TooManySiblings);
     }
-    siblings.sort_compactly_by_key(|sibling| sibling.dot);
+    siblings.sort_unstable_by_key(|sibling| sibling.dot);
     superseded.ancestry.record_write(dot, change.context, &stored, &siblings);
     superseded.prune_tokens(&siblings);
     if seeded(Bug::VectorPruned) {

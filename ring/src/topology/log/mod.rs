@@ -43,7 +43,6 @@ use super::VersionRaise;
 use super::document::{Command, CommandError, Topology};
 use super::spread::choose_voter_count;
 use crate::Micros;
-use crate::compact::CompactSort;
 use crate::ids::NodeId;
 use crate::topology::StaleMark;
 pub use codec::STATE_VERSION;
@@ -257,7 +256,7 @@ impl TopologyLog {
         let config = self.raft.config();
         let ids = config.voters.union(&config.new_voters);
         let mut nodes: Vec<_> = ids.filter_map(|id| self.node_ids.get(id).copied()).collect();
-        nodes.sort_compactly();
+        nodes.sort_unstable();
         nodes
     }
 

@@ -9,7 +9,6 @@ use super::report::{Memory, PendingCommand, Report};
 use super::voters::can_vote_in;
 use super::{Output, TopologyLog, to_raft_id};
 use crate::Micros;
-use crate::compact::CompactCollect;
 use crate::ids::NodeId;
 use crate::topology::Topology;
 
@@ -135,7 +134,7 @@ impl TopologyLog {
     ) -> BTreeMap<NodeId, &Report> {
         let others = self.reports.iter().filter(|(node, _)| is_reachable(*node));
         let all = others.chain(self.reports.own().map(|own| (self.me, own)));
-        all.filter(|(_, report)| report.founding == self.founding()).collect_compactly()
+        all.filter(|(_, report)| report.founding == self.founding()).collect()
     }
 
     fn take_survey(
@@ -155,8 +154,7 @@ impl TopologyLog {
         };
         let nodes = known.nodes();
         let voters = nodes.iter().filter(|node| can_vote_in(config, to_raft_id(**node)));
-        let voters: BTreeMap<_, _> =
-            voters.map(|node| (*node, to_state(*node))).collect_compactly();
+        let voters: BTreeMap<_, _> = voters.map(|node| (*node, to_state(*node))).collect();
         let has_majority_of = |ids: &BTreeSet<noraft::NodeId>| {
             let able =
                 voters.iter().filter(|(_, it)| matches!(it, VoterState::Leader | VoterState::Up));

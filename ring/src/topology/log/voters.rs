@@ -8,7 +8,6 @@ use super::codec::WireMessage;
 use super::report::Memory;
 use super::{LEADER_TIMEOUT, TopologyLog, to_raft_id};
 use crate::Micros;
-use crate::compact::CompactSort;
 use crate::ids::NodeId;
 use crate::placement::table::PlacedNode;
 use crate::topology::spread::spread_voters;
@@ -139,9 +138,8 @@ impl TopologyLog {
             false => is_reachable(node.id) && !self.needs_log(node.id),
         });
         // This node first: a leader that stays saves an election.
-        candidates.sort_compactly_by_key(|node| {
-            (node.id != self.me, !votes(node.id), !is_reachable(node.id))
-        });
+        candidates
+            .sort_by_key(|node| (node.id != self.me, !votes(node.id), !is_reachable(node.id)));
         spread_voters(candidates, members).iter().map(|node| node.id).collect()
     }
 
@@ -178,7 +176,7 @@ impl TopologyLog {
             return;
         }
         members.retain(|node| !is_voter_in(&config, *node));
-        members.sort_compactly_by_key(|node| !(self.needs_log(*node) && is_reachable(*node)));
+        members.sort_by_key(|node| !(self.needs_log(*node) && is_reachable(*node)));
         let non_voters = members.into_iter().take(MAX_LISTENERS).map(to_raft_id).collect();
         if non_voters != config.non_voters {
             self.raft.propose_config(ClusterConfig { non_voters, ..config });

@@ -7,8 +7,6 @@ use std::process::{Child, Command, Stdio};
 
 use signal_hook::consts::SIGTERM;
 
-use coronet_ring::compact::CompactSort;
-
 use crate::config::CREATE_VARIABLE;
 use crate::daemon::DevArgs;
 use crate::rt::executor::available_cpus;
@@ -94,7 +92,7 @@ fn choose_data_cores(cores: &str, index: u16, cpus: &[usize]) -> String {
     let Some(count) = count else { return cores.to_owned() };
     let first = usize::from(index) * count;
     let mut chosen: Vec<usize> = (first..first + count).map(|n| cpus[n % cpus.len()]).collect();
-    chosen.sort_compactly();
+    chosen.sort_unstable();
     // A single number would be read as a count.
     chosen.iter().map(|cpu| format!("{cpu}-{cpu}")).collect::<Vec<_>>().join(",")
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use coronet_net::codec::{TopologyNode, TopologyReply};
 use coronet_net::report::{Concern, MemberStatus, RingStatus};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::compact::CompactSort;
 use coronet_ring::keyspace::DEFAULT_NAME;
 use coronet_ring::{KeyspaceId, NodeId, Replication, Topology};
 
@@ -125,7 +124,7 @@ impl<E: NodeEnv> Cluster<E> {
                 partitions: partitions.get(&member.id).copied().unwrap_or_default(),
             })
             .collect();
-        members.sort_compactly_by(|a, b| a.address.cmp(&b.address));
+        members.sort_by(|a, b| a.address.cmp(&b.address));
         let mut keyspaces = BTreeMap::from([(KeyspaceId::DEFAULT, DEFAULT_NAME.to_owned())]);
         let defined = gossip.keyspaces().filter(|keyspace| !keyspace.dropped);
         keyspaces.extend(defined.map(|keyspace| (keyspace.id(), keyspace.name.clone())));

@@ -6,7 +6,6 @@ use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::report::{MachineStatus, ReportKind, SettingStatus, StatusDocument};
 use coronet_ring::CoreId;
-use coronet_ring::compact::CompactSort;
 
 use crate::config::Config;
 use crate::node::monitor::{
@@ -95,7 +94,7 @@ impl Collector {
         refusals: &[(&str, u64)],
     ) {
         let mut cores = std::mem::take(&mut self.reports);
-        cores.sort_compactly_by_key(|report| report.core);
+        cores.sort_by_key(|report| report.core);
         let usage = NodeUsage::sum(&cores, cluster);
         let concerns = concerns::list_concerns(&cores, cluster, health, env.certificate_expiry());
         let mut texts: Vec<(ReportKind, Viewer, String)> = Vec::new();

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use coronet_lsm::env::Nanos;
 use coronet_ring::CoreId;
-use coronet_ring::compact::CompactCollect;
 
 use crate::node::{ControlMessage, NodeEnv};
 
@@ -74,7 +73,7 @@ impl CoreLoads {
         let threads = |(_, samples)| compute_percent(samples);
         let first_control = CoreId(self.data_cores);
         let control: BTreeMap<_, _> =
-            self.samples.range(first_control..).filter_map(threads).collect_compactly();
+            self.samples.range(first_control..).filter_map(threads).collect();
         let data = self.samples.range(..first_control).filter_map(threads);
         let data = data.filter(|(thread, _)| !control.contains_key(thread));
         let (count, sum) = data.fold((0, 0), |(count, sum), (_, load)| (count + 1, sum + load));

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_lsm::histogram::Histogram;
-use coronet_ring::compact::CompactSort;
 use coronet_ring::{KeyspaceId, key_hash};
 use coronet_text::KeyExcerpt;
 
@@ -182,7 +181,7 @@ impl HotKeys {
         let mut found = Vec::new();
         for window in &self.0 {
             let mut keys: Vec<_> = window.keys.iter().filter(|key| key.is_significant()).collect();
-            keys.sort_compactly_by_key(|key| std::cmp::Reverse(key.requests));
+            keys.sort_by_key(|key| std::cmp::Reverse(key.requests));
             found.extend(keys.into_iter().take(2 * MAX_REPORTED_KEYS).cloned());
         }
         found
@@ -218,7 +217,7 @@ impl LargestValues {
             Some(known) => *known = value,
             None => self.0.push(value),
         }
-        self.0.sort_compactly_by_key(|value| std::cmp::Reverse(value.bytes));
+        self.0.sort_unstable_by_key(|value| std::cmp::Reverse(value.bytes));
         self.0.truncate(MAX_REPORTED_KEYS);
     }
 

@@ -6,7 +6,6 @@ use coronet_lsm::histogram::Histogram;
 use coronet_net::report::{
     HintStatus, HotKey, LargeValue, NodeStatus, OpStatus, RepairStatus, SlowRequest, UsersStatus,
 };
-use coronet_ring::compact::CompactSort;
 
 use super::hot_keys::{CountedKey, MAX_REPORTED_KEYS};
 use super::slow_log::{MAX_SLOW_REQUESTS, SlowEntry};
@@ -60,7 +59,7 @@ pub(crate) fn summarize_reports(
 /// change shows only when it holds for every connection.
 pub(crate) fn sum_users<'a>(cores: impl Iterator<Item = &'a UsersReport>) -> Option<UsersStatus> {
     let mut cores = Vec::from_iter(cores);
-    cores.sort_compactly_by_key(|core| core.adopted_at);
+    cores.sort_by_key(|core| core.adopted_at);
     let (oldest, others) = cores.split_first()?;
     let mut sum = oldest.status.clone();
     for (name, usage) in others.iter().flat_map(|core| &core.status.old_passwords) {
@@ -114,7 +113,7 @@ fn combine_hot_keys(
         }
     }
     let mut combined: Vec<_> = combined.into_values().collect();
-    combined.sort_compactly_by(|a, b| f64::total_cmp(&b.0, &a.0));
+    combined.sort_by(|a, b| f64::total_cmp(&b.0, &a.0));
     combined.truncate(MAX_REPORTED_KEYS);
     let keys = combined.into_iter().map(|(per_second, name, latency)| HotKey {
         keyspace: cluster.keyspace_name(name.keyspace),
@@ -146,7 +145,7 @@ fn combine_slow_logs(
     viewer: &Viewer,
 ) -> Vec<SlowRequest> {
     let mut entries: Vec<_> = cores.iter().flat_map(|core| &core.slow_log.entries).collect();
-    entries.sort_compactly_by_key(|entry| std::cmp::Reverse(entry.replied_at));
+    entries.sort_by_key(|entry| std::cmp::Reverse(entry.replied_at));
     let describe = |SlowEntry { op, requests, replied_at }: &SlowEntry| SlowRequest {
         age_seconds: cluster.now.since(*replied_at).as_secs(),
         op: op.name().to_owned(),

@@ -1,6 +1,5 @@
 //! Turns a decoded command into its task and its first requests.
 
-use coronet_ring::compact::CompactCollect;
 use coronet_ring::consensus::Condition;
 use coronet_ring::key_hash;
 use coronet_wire::Quorum;
@@ -127,7 +126,7 @@ impl RespConnection {
                     vec![requests.keyspace]
                 };
                 let databases =
-                    keyspaces.into_iter().map(|it| (it, (node.find_order)(it))).collect_compactly();
+                    keyspaces.into_iter().map(|it| (it, (node.find_order)(it))).collect();
                 let flush = FlushTask::new(databases);
                 flush.request_page(first_id, &mut requests);
                 Task::Flush(Box::new(flush))

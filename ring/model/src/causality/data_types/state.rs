@@ -15,7 +15,6 @@ use super::path::read_step;
 use super::receipts::{MAX_RECEIPTS, Receipts, collect_seen_twins};
 use super::shares::Shares;
 use super::value::{DataType, TypedValue, parse_integer};
-use crate::compact::CompactSort;
 use crate::{Actor, Dot, Expiry, Hlc, ObjectError, ObjectRef, VersionVector};
 
 /// A removal waits for entries that only its client has seen, until all replicas are found equal
@@ -123,7 +122,7 @@ impl<'a> TypedState<'a> {
         if object.len() > 1 {
             remove_ended_starts(object, &mut states);
         }
-        states.sort_compactly_by_key(|(sibling, state)| (state.lifetime.written, sibling.hlc));
+        states.sort_by_key(|(sibling, state)| (state.lifetime.written, sibling.hlc));
         let mut merged = TypedState::default();
         let mut last_expiry = None;
         for (at, (sibling, state)) in states.into_iter().enumerate() {

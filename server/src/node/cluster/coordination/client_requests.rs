@@ -4,7 +4,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use coronet_probe::{Mark, mark};
-use coronet_ring::compact::CompactSort;
 use coronet_ring::consensus::Proposer;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::feed::FeedCoordinator;
@@ -195,9 +194,7 @@ impl<E: NodeEnv> Coordination<E> {
         let (mut replicas, topology) = promoted.map_or_else(current, Slot::placement);
         if let Operation::Put { is_for_first_replica: true, .. } = operation {
             let first = self.replica_sets.find_first_replica(leaf);
-            Rc::make_mut(&mut replicas)
-                .replicas
-                .sort_compactly_by_key(|peer| Some(peer.node) != first);
+            Rc::make_mut(&mut replicas).replicas.sort_by_key(|peer| Some(peer.node) != first);
         }
         let info = RequestInfo {
             reply_to: Some(reply_to),

@@ -40,7 +40,6 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_peer::{PeerHandshake, PeerMessage};
-use coronet_ring::compact::CompactSort;
 use coronet_ring::rpc::Reply;
 use coronet_ring::{Cycle, Micros, NodeId, PartitionMap};
 
@@ -337,7 +336,7 @@ impl<E: NodeEnv> Coordination<E> {
         self.promote_all(self.fast_requests.list_awaiting(node));
         let mut failed = self.requests.fail_rpcs(node);
         failed.extend(self.turns.list_holders());
-        failed.sort_compactly();
+        failed.sort_unstable();
         failed.dedup();
         for id in failed {
             self.handle_input(id, Input::NodeFailed(node));

@@ -7,7 +7,6 @@ pub(super) use proposers::Cue;
 use std::collections::BTreeSet;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::compact::CompactSort;
 use coronet_ring::consensus::Proposer;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
@@ -338,7 +337,7 @@ impl Coordinators {
     /// a hint; the requests of other nodes have ended there.
     pub(super) fn take_expired_rpcs(&mut self, now: Nanos) -> Vec<PendingRpc> {
         let mut expired: Vec<_> = self.rpcs.extract_if(|_, rpc| rpc.is_expired(now)).collect();
-        expired.sort_compactly_by_key(|(rpc_id, _)| *rpc_id);
+        expired.sort_unstable_by_key(|(rpc_id, _)| *rpc_id);
         expired.into_iter().map(|(_, rpc)| rpc).collect()
     }
 

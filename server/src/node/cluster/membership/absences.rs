@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::compact::CompactCollect;
 use coronet_ring::{NodeId, Topology};
 
 use super::members::Members;
@@ -38,7 +37,7 @@ impl Absences {
         let nodes = topology.table().nodes();
         let unreachable = nodes.iter().map(|node| node.id).filter(|id| !members.is_reachable(*id));
         let since = |id| (id, self.unreachable_since.get(&id).copied().unwrap_or(now));
-        self.unreachable_since = unreachable.map(since).collect_compactly();
+        self.unreachable_since = unreachable.map(since).collect();
         // Without a majority, this node may be the one that is cut off.
         if self.unreachable_since.len() * 2 >= nodes.len() || topology.is_stale(self.me) {
             self.unreachable_since.clear();

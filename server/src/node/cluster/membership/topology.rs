@@ -3,7 +3,6 @@
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::report::{Concern, VoterStatus};
-use coronet_ring::compact::CompactSort;
 use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::topology::log::Output;
 use coronet_ring::topology::{ClusterVersion, Command, CommandError, StaleMark};
@@ -127,7 +126,7 @@ impl<E: NodeEnv> Membership<E> {
     /// Whether an old replica, if it is cut off, may go on serving reads from the old set.
     fn has_uninformed_replica(&self, topology: &Topology) -> bool {
         let mut keyspaces = self.members.list_keyspace_replicas();
-        keyspaces.sort_compactly_by_key(|it| topology.other_n(*it));
+        keyspaces.sort_by_key(|it| topology.other_n(*it));
         keyspaces.dedup_by_key(|it| topology.other_n(*it));
         self.members.iter().any(|member| {
             member.cleaned < topology.placed_since()

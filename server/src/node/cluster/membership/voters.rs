@@ -3,7 +3,6 @@
 use coronet_lsm::env::Nanos;
 use coronet_net::report::{Concern, Voter, VoterStatus};
 use coronet_ring::NodeId;
-use coronet_ring::compact::CompactSort;
 use coronet_ring::topology::log::{Survey, VoterState};
 
 use super::members::Members;
@@ -76,7 +75,7 @@ pub fn build_voter_status(survey: &Survey, members: &Members) -> VoterStatus {
     status
         .nodes
         .extend(survey.voters.iter().map(|(node, state)| describe_voter(*node, *state, members)));
-    status.nodes.sort_compactly_by(|a, b| a.address.cmp(&b.address));
+    status.nodes.sort_by(|a, b| a.address.cmp(&b.address));
     status.has_majority = survey.has_majority;
     status.standstill = (!survey.can_decide).then(|| explain_standstill(survey, members));
     status.pending = survey.pending.as_ref().map(|pending| pending.description.clone());

@@ -17,7 +17,6 @@ use coronet_net::ErrorCode;
 use coronet_peer::PeerMessage;
 use coronet_ring::bytes::Reader;
 use coronet_ring::collection::cycles::Cycles;
-use coronet_ring::compact::CompactCollect;
 use coronet_ring::region::message::{RegionState, RelayReport};
 use coronet_ring::region::partners::MAX_PARTNERS;
 use coronet_ring::{Cycle, NodeId, Topology};
@@ -99,10 +98,7 @@ impl<E: NodeEnv> Regions<E> {
                 .map_or(Cycle(0), |newest| Cycle(newest.0 + 1)),
             repair_interval: self.config.repair_interval,
             nodes: list_usable_nodes(members, topology),
-            keyspaces: keyspaces
-                .into_iter()
-                .map(|known| (known.keyspace, known))
-                .collect_compactly(),
+            keyspaces: keyspaces.into_iter().map(|known| (known.keyspace, known)).collect(),
             report: self.relay_status.build_report(self.env.now()),
         };
         if topology.version() != known_version {
@@ -120,5 +116,5 @@ fn list_usable_nodes(members: &Members, topology: &Topology) -> BTreeMap<NodeId,
     let mut nodes = topology.nodes();
     nodes.retain(|node| members.is_reachable(*node) && !topology.is_stale(*node));
     let known = nodes.into_iter().filter_map(|node| members.gossip().member(node));
-    known.map(|member| (member.id, member.cores)).collect_compactly()
+    known.map(|member| (member.id, member.cores)).collect()
 }

@@ -12,7 +12,6 @@ use std::time::Duration;
 use coronet_net::ErrorCode;
 use coronet_ring::anti_entropy::round::{Round, RoundScope, RoundStep};
 use coronet_ring::anti_entropy::session::{Session, SessionScope};
-use coronet_ring::compact::CompactSort;
 use coronet_ring::leaves::LeafSet;
 use coronet_ring::{Hlc, KeyspaceId, Micros, NodeId, PartitionMap, Replication};
 
@@ -143,7 +142,7 @@ impl Rounds {
         if members.keyspace(KeyspaceId::DEFAULT).is_none() {
             keyspaces.push((KeyspaceId::DEFAULT, members.default_n()));
         }
-        keyspaces.sort_compactly();
+        keyspaces.sort_unstable();
         RoundScope { keyspaces, partitions: 0, is_full: false }
     }
 
@@ -236,7 +235,7 @@ impl Rounds {
             let earlier = earlier.scope();
             scope.is_full |= earlier.is_full;
             scope.keyspaces.extend(&earlier.keyspaces);
-            scope.keyspaces.sort_compactly();
+            scope.keyspaces.sort_unstable();
             scope.keyspaces.dedup();
         }
         self.start_round(scope, now, wall_micros, 0);

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_ring::compact::CompactCollect;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::rpc::{Call, ReplicaError, Reply};
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap};
@@ -105,7 +104,7 @@ impl<E: NodeEnv> Agreements<E> {
             keyspace,
             awaited,
             save,
-            pending: cores.collect_compactly(),
+            pending: cores.collect(),
             deadline: now.after(timeout),
         });
     }

@@ -10,7 +10,6 @@ use coronet_net::{
     FrameWriter, Op, QuorumMode, ReplyFlags, ReplyFrame, ReplyHeader, RequestFlags, RequestHeader,
     Status,
 };
-use coronet_ring::compact::CompactSort;
 use coronet_ring::quorum::QuorumSize;
 use coronet_ring::{CausalContext, NodeId, PartitionId, Replication, key_hash};
 
@@ -180,7 +179,7 @@ impl<E: NodeEnv> Explainer<E> {
         }
         // The keys of a MULTI_GET report from several cores.
         let listed = explanation.steps.len().min(MAX_STEPS);
-        explanation.steps[..listed].sort_compactly_by_key(|step| step.micros);
+        explanation.steps[..listed].sort_by_key(|step| step.micros);
         explanation.result = describe_result(&reply.header);
         explanation.micros = to_micros(now).saturating_sub(to_micros(to.arrived));
         let flags = ReplyFlags::MORE | ReplyFlags::EXPLANATION;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::report::{PasswordUse, UsersStatus};
-use coronet_ring::compact::CompactCollect;
 
 use super::table::ConnectionTable;
 use crate::node::access::{User, Users, compute_fingerprint};
@@ -35,7 +34,7 @@ impl KnownUsers {
             let last_login = self.find_old_password(name, &hash).and_then(|known| known.last_login);
             Some((name.clone(), OldPassword { hash, last_login }))
         });
-        self.old_passwords = old_passwords.collect_compactly();
+        self.old_passwords = old_passwords.collect();
         self.fingerprint = compute_fingerprint(&users);
         (self.users, self.adopted_at) = (users, now);
         true

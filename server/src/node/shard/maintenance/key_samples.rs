@@ -10,7 +10,6 @@ use coronet_front_end::find_database;
 use coronet_front_end::view::KeySample;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_lsm::{ScanOptions, ScanRange};
-use coronet_ring::compact::CompactCollect;
 use coronet_ring::leaves::LeafSet;
 use coronet_ring::{Expiry, ObjectRef, PartitionId, select_visible};
 
@@ -54,11 +53,7 @@ impl<E: NodeEnv> KeySampler<E> {
             let sampler = Rc::clone(self);
             env.spawn(TaskClass::Background, async move { sampler.renew_samples().await });
         }
-        self.samples
-            .borrow()
-            .iter()
-            .map(|(database, (sample, _))| (*database, *sample))
-            .collect_compactly()
+        self.samples.borrow().iter().map(|(database, (sample, _))| (*database, *sample)).collect()
     }
 
     async fn renew_samples(&self) {

@@ -7,7 +7,6 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::compact::CompactSort;
 use coronet_ring::leaves::{LeafSet, TRANSIENT_GROUPS};
 use coronet_ring::rpc::{ReplicaError, Reply};
 use coronet_ring::{KeyspaceId, NodeId, PartitionId, Subpartition, Topology};
@@ -106,7 +105,7 @@ impl<E: NodeEnv> Inventories<E> {
         let mut known = self.known.borrow_mut();
         known.retain(|_, it| it.request.placed_since == request.placed_since);
         known.insert((request.other, first), KnownTotals { request, totals });
-        keyspaces.sort_compactly_by_key(|it| it.keyspace);
+        keyspaces.sort_unstable_by_key(|it| it.keyspace);
         Ok(Totals { is_incomplete: was_incomplete || has_losses(), keyspaces })
     }
 }

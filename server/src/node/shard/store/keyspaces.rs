@@ -13,7 +13,6 @@ use coronet_lsm::{CompactionPolicy, Engine, Keyspace, KeyspaceOptions, Millis, S
 use coronet_net::{ErrorCode, Quorum, RequestHeader};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::resolve::Conflicts;
-use coronet_ring::compact::CompactCollect;
 use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
 use coronet_ring::{Expiry, KeyspaceId, PartitionId, Replication};
 
@@ -340,7 +339,7 @@ impl<E: NodeEnv> Keyspaces<E> {
     }
 
     pub fn list_policies(&self) -> BTreeMap<KeyspaceId, CompactionPolicy> {
-        self.all().into_iter().map(|open| (open.id, open.tree.policy())).collect_compactly()
+        self.all().into_iter().map(|open| (open.id, open.tree.policy())).collect()
     }
 
     pub fn count_removals(&self) -> u64 {

@@ -26,7 +26,6 @@ use coronet_peer::record::Answer;
 use coronet_peer::{LinkEnds, PeerHandshake, PeerMessage};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::NodeId;
-use coronet_ring::compact::CompactCollect;
 use coronet_ring::rpc::ReplicaError;
 
 use super::dialing::{Dial, Dialer};
@@ -149,7 +148,7 @@ impl PeerLinks {
         let peers = self.iter_peers().map(|(node, address, control_cores)| {
             (node, LinkedPeer { address: address.to_owned(), control_cores })
         });
-        peers.collect_compactly()
+        peers.collect()
     }
 
     /// Whether [`Self::list_peers`] would return `peers`. Runs with every tick, so it allocates

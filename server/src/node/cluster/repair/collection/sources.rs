@@ -8,7 +8,6 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::collection::cycles::Cycles;
-use coronet_ring::compact::CompactCollect;
 use coronet_ring::rpc::Reply;
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
@@ -61,7 +60,7 @@ impl GarbageSources {
             let keyspaces = members.list_keyspace_replicas().into_iter();
             let n = keyspaces.map(|it| topology.serving_n(it)).max().unwrap_or_default();
             let peers = topology.table().find_peers(members.me(), n);
-            peers.into_iter().map(|peer| (peer, Source::default())).collect_compactly()
+            peers.into_iter().map(|peer| (peer, Source::default())).collect()
         });
         sources.retain(|node, _| is_source(*node));
         !sources.is_empty()
