@@ -21,8 +21,8 @@ pub(super) struct RedisClient {
 }
 
 impl RedisClient {
-    pub fn connect(env: &SimEnv, node: Rc<NodeTransport>) -> Option<Self> {
-        let stream = BufReader::new(open_socket(env, node, FrontEndProtocol::Resp)?);
+    pub fn connect(env: &SimEnv, node: &Rc<NodeTransport>) -> Option<Self> {
+        let stream = BufReader::new(open_socket(env, Rc::clone(node), FrontEndProtocol::Resp)?);
         Some(RedisClient { stream, pipeline: Vec::new() })
     }
 
