@@ -11,14 +11,12 @@ use crate::script::{START_TIME, Script};
 const COUNTERS: [&str; 6] =
     ["puts", "deletes", "mutations", "blind_writes", "siblings_left", "retries_deduplicated"];
 const FAR_FUTURE: Expiry = Expiry(1 << 44);
-/// A write of this size waits in the backlog.
-const LARGE_BYTES: usize = 40 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Way {
     OnlyCopy,
     FastPath,
-    /// The node is a replica, but an explained write takes no fast path.
+    /// The node is a replica, but the value is too large for the fast path.
     Issuer,
     /// The node is no replica.
     Coordinator,
@@ -29,6 +27,14 @@ enum Way {
 }
 
 impl Way {
+    fn choose_value_bytes(self) -> usize {
+        match self {
+            Way::Issuer => 20 << 10,
+            Way::Backlog => 40 << 10,
+            _ => 3,
+        }
+    }
+
     fn count_replicas(self) -> u8 {
         match self {
             Way::OnlyCopy | Way::LoneRound => 1,
@@ -97,12 +103,6 @@ impl Run {
         }
     }
 
-    fn build_header(&self, request: &Request<'_>) -> RequestHeader {
-        let mut header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(request.op(), 0) };
-        header.flags.set(RequestFlags::EXPLAIN, self.way == Way::Issuer);
-        header
-    }
-
     /// Returns the context.
     fn put(&self, key: &[u8], context: &[u8], value: &[u8]) -> Vec<u8> {
         let put = Request::Put(PutBody { key, context, value });
@@ -132,7 +132,7 @@ impl Run {
             current = self.put(key, &old, b"second");
         }
         let mut value = b"new".to_vec();
-        value.resize(if self.way == Way::Backlog { LARGE_BYTES } else { 3 }, b' ');
+        value.resize(self.way.choose_value_bytes(), b' ');
         let (value, increment) = (&value[..], &Mutation::increment(5).encode());
         let request = match kind {
             Kind::BlindPut | Kind::ExpiringPut => {
@@ -150,7 +150,7 @@ impl Run {
             }
             Kind::Touch => Request::Put(PutBody { key, context: &current, value: &[] }),
         };
-        let mut header = self.build_header(&request);
+        let mut header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(request.op(), 0) };
         header.expiry = matches!(kind, Kind::ExpiringPut | Kind::Touch).then_some(FAR_FUTURE);
         header.flags.set(RequestFlags::TOUCH, matches!(kind, Kind::Touch));
         let token = Some(&[7; 16]);
