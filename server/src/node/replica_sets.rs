@@ -162,6 +162,7 @@ impl ReplicaSets {
     }
 
     /// The epoch of the placement table; 0 before there is one.
+    #[inline]
     pub fn epoch(&self) -> Epoch {
         self.placement_table().map_or(Epoch(0), PlacementTable::epoch)
     }

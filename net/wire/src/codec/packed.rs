@@ -20,7 +20,7 @@ pub struct PackedRequest {
 impl PackedRequest {
     /// Appends the bytes of the request to `into`. Overrides the header's operation with the
     /// request's. `selection`: that of a GET, or empty.
-    #[inline]
+    #[inline(always)]
     pub fn pack(
         header: &RequestHeader,
         token: Option<&Token>,

@@ -76,7 +76,7 @@ pub enum Request<'a> {
 
 impl<'a> Request<'a> {
     /// Decodes the body of a frame. Refuses keys and values beyond `limits`.
-    #[inline]
+    #[inline(always)]
     pub fn decode(frame: &RequestFrame<'a>, limits: &Limits) -> Result<Self, DecodeError> {
         let body = frame.body;
         match frame.header.op {
@@ -110,7 +110,7 @@ impl<'a> Request<'a> {
     }
 
     /// Like [`Self::decode`]. Also returns the selection of a GET, which is empty for a whole value.
-    #[inline]
+    #[inline(always)]
     pub fn decode_with_selection(
         frame: &RequestFrame<'a>,
         limits: &Limits,
@@ -123,7 +123,7 @@ impl<'a> Request<'a> {
     }
 
     /// Refuses a request for one key that [`Self::decode`] would refuse.
-    #[inline]
+    #[inline(always)]
     pub fn check_limits(&self, header: &RequestHeader, limits: &Limits) -> Result<(), DecodeError> {
         let Some(key) = self.key() else { return Ok(()) };
         check_key_len(key.len().try_into().unwrap_or(u32::MAX), limits)?;
@@ -138,7 +138,7 @@ impl<'a> Request<'a> {
     }
 
     /// The key of a GET or a write.
-    #[inline]
+    #[inline(always)]
     pub fn key(&self) -> Option<&'a [u8]> {
         match self {
             Request::Get { key } => Some(key),
@@ -210,14 +210,14 @@ impl<'a> Request<'a> {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn decode_put<'a>(frame: &RequestFrame<'a>, limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
     let put = decode_write(frame.body, limits)?;
     check_value(&frame.header, put.value, limits)?;
     Ok(put)
 }
 
-#[inline]
+#[inline(always)]
 fn check_value(header: &RequestHeader, value: &[u8], limits: &Limits) -> Result<(), DecodeError> {
     let len = match header.op {
         Op::Restore => return check_object(value),

@@ -101,7 +101,7 @@ impl<'a> FrameWriter<'a> {
         self.finish_without_checksum()
     }
 
-    /// Like [`Self::finish`], for a frame to or from a front end, which stays in this process.
+    /// Like [`Self::finish`], for a reply to a front end, which stays in this process.
     #[inline]
     pub fn finish_without_checksum(mut self) -> usize {
         self.is_finished = true;

@@ -19,6 +19,7 @@ pub struct IssuerResponse {
 impl PutCoordinator {
     /// Whether enough nodes are reachable. Otherwise [`start`](Self::start) fails and nothing may
     /// be applied.
+    #[inline]
     pub fn can_succeed(options: &PutOptions, replicas: &ReplicaSet) -> bool {
         let Some(required) = options.quorum.count_required(replicas.replicas.len()) else {
             return false;
@@ -30,6 +31,15 @@ impl PutCoordinator {
         {
             return true;
         }
+        Self::can_succeed_with_fallbacks(options, replicas, required)
+    }
+
+    #[inline(never)]
+    fn can_succeed_with_fallbacks(
+        options: &PutOptions,
+        replicas: &ReplicaSet,
+        required: usize,
+    ) -> bool {
         let put = PutCoordinator::new(options.clone(), None, replicas, 0);
         PutCoordinator { required, ..put }.has_enough_nodes()
     }

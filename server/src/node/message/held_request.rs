@@ -8,6 +8,7 @@ pub struct HeldRequest {
     pub packed: PackedRequest,
     /// Key, context and value.
     pub content: Vec<u8>,
+    pub key_hash: u64,
     /// The length that the request had at its arrival.
     pub bytes: usize,
 }

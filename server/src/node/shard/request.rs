@@ -20,6 +20,8 @@ pub(super) struct DecodedRequest<'a> {
     pub body: Request<'a>,
     /// The encoded selection of a GET; empty if it asks for the whole value.
     pub selection: &'a [u8],
+    /// Of the key of a GET or a write; otherwise 0.
+    pub key_hash: u64,
     /// Its length, with the header.
     pub bytes: usize,
     /// When execution started.
@@ -33,7 +35,7 @@ impl<'a> DecodedRequest<'a> {
         let mut content = Vec::new();
         let body = (&self.body, self.selection);
         let packed = PackedRequest::pack(self.header, self.token, body, &mut content);
-        HeldRequest { packed, content, bytes: self.bytes }
+        HeldRequest { packed, content, key_hash: self.key_hash, bytes: self.bytes }
     }
 
     pub fn from_held(
@@ -41,13 +43,13 @@ impl<'a> DecodedRequest<'a> {
         limits: &Limits,
         now: Nanos,
     ) -> Result<Self, RequestError> {
-        let HeldRequest { packed, content, bytes } = held;
+        let HeldRequest { ref packed, ref content, key_hash, bytes } = *held;
         let (body, selection) = packed.unpack(content, limits).map_err(|error| {
             let text = format!("a waiting request has changed: {error}; report this as a bug");
             RequestError::new(ErrorCode::Internal, text)
         })?;
         let (header, token) = (&packed.header, packed.token.as_ref());
-        Ok(DecodedRequest { header, token, body, selection, bytes: *bytes, now, viewer: None })
+        Ok(DecodedRequest { header, token, body, selection, key_hash, bytes, now, viewer: None })
     }
 }
 

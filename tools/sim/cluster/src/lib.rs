@@ -42,6 +42,7 @@ pub mod node_transport;
 pub mod peer_network;
 mod peers;
 pub mod record;
+pub mod redis_client;
 pub mod service_times;
 mod socket;
 pub mod stepped;

@@ -64,6 +64,7 @@ impl QuorumDefaults {
 }
 
 /// `default` is R or W of the keyspace, `n` its N.
+#[inline]
 fn to_quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
     match quorum {
         Quorum::DEFAULT if default == Some(Quorum::AVAILABLE.0) => QuorumSize::AVAILABLE,

@@ -33,11 +33,23 @@ struct ReceivedRequest<'a> {
     token: Option<&'a Token>,
     /// With the selection of a GET.
     body: Result<(Request<'a>, &'a [u8]), DecodeError>,
+    key_hash: u64,
     /// Its length, with the header.
     bytes: usize,
 }
 
 impl<'a> ReceivedRequest<'a> {
+    #[inline(always)]
+    fn new(
+        (header, token): (RequestHeader, Option<&'a Token>),
+        body: Result<(Request<'a>, &'a [u8]), DecodeError>,
+        bytes: usize,
+    ) -> Self {
+        let key = body.as_ref().ok().and_then(|(request, _)| request.key());
+        ReceivedRequest { header, token, key_hash: key.map_or(0, key_hash), body, bytes }
+    }
+
+    #[inline(always)]
     fn find_prefetch_key(&self) -> Option<&'a [u8]> {
         let is_wanted =
             self.header.keyspace == KeyspaceId::DEFAULT && self.header.op != Op::Restore;
@@ -108,12 +120,10 @@ impl<E: NodeEnv> Intake<E> {
             let slots = &mut [const { None }; MAX_GROUP_REQUESTS];
             let count = MAX_GROUP_REQUESTS.min(queue.len() - taken);
             for (slot, request) in slots.iter_mut().zip(&mut requests) {
-                *slot = Some(ReceivedRequest {
-                    header: request.packed.header,
-                    token: request.packed.token.as_ref(),
-                    body: request.unpack(self.context.wire_limits()),
-                    bytes: HEADER_BYTES + request.content.len(),
-                });
+                let head = (request.packed.header, request.packed.token.as_ref());
+                let body = request.unpack(self.context.wire_limits());
+                *slot =
+                    Some(ReceivedRequest::new(head, body, HEADER_BYTES + request.content.len()));
             }
             let (executed, _) = self.execute_group(conn, id, &slots[..count], now);
             taken += executed;
@@ -182,8 +192,7 @@ impl<E: NodeEnv> Intake<E> {
                 Ok(ParseOutcome::Incomplete { .. }) => break GroupEnd::Partial,
                 Ok(ParseOutcome::Frame { frame, consumed }) => {
                     let body = Request::decode_with_selection(&frame, self.context.wire_limits());
-                    let (header, token) = (frame.header, frame.token);
-                    *slot = Some(ReceivedRequest { header, token, body, bytes: consumed });
+                    *slot = Some(ReceivedRequest::new((frame.header, frame.token), body, consumed));
                     at += consumed;
                     count += 1;
                 }
@@ -200,7 +209,7 @@ impl<E: NodeEnv> Intake<E> {
         let mut ends = [0; MAX_GROUP_REQUESTS];
         for (received, end) in group.iter().flatten().zip(&mut ends) {
             if let Some(key) = received.find_prefetch_key() {
-                let partition = self.context.partition_map().partition_of_hash(key_hash(key));
+                let partition = self.context.partition_map().partition_of_hash(received.key_hash);
                 if self.context.partition_map().core_of(partition) == self.context.me() {
                     write_engine_key(partition, key, buffer);
                 }
@@ -257,7 +266,7 @@ impl<E: NodeEnv> Intake<E> {
         received: &ReceivedRequest<'_>,
         now: Nanos,
     ) {
-        let ReceivedRequest { ref header, token, bytes, .. } = *received;
+        let ReceivedRequest { ref header, token, key_hash, bytes, .. } = *received;
         conn.last_request_id = header.request_id;
         let reply_to = ReplyAddress {
             core: self.context.me(),
@@ -305,7 +314,8 @@ impl<E: NodeEnv> Intake<E> {
                 let viewer =
                     matches!(body, Request::Report(_)).then(|| self.connections.find_viewer(conn));
                 let viewer = viewer.as_ref();
-                let request = DecodedRequest { header, token, body, selection, bytes, now, viewer };
+                let request =
+                    DecodedRequest { header, token, body, selection, key_hash, bytes, now, viewer };
                 (reply.to.route, reply.to.tag) = self.connections.observe_request(conn, &request);
                 let start = conn.output.len();
                 conn.holdup.deadline_us = 0;

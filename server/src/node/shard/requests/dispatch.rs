@@ -56,7 +56,7 @@ impl<E: NodeEnv> Requests<E> {
                 let text = "only GET and PUT can have the flag LINEARIZABLE";
                 Err(RequestError::new(ErrorCode::InvalidArgument, text))
             }
-            Request::Get { key } => match self.router.route_key(keyspace, key, reply) {
+            Request::Get { .. } => match self.router.route_key(keyspace, request, reply) {
                 Some(key) => {
                     self.reads.execute_get(&RoutedRequest { request, keyspace, key }, reply, out)
                 }

@@ -159,11 +159,16 @@ impl<'a> KeyWrite<'a> {
 
     /// A token that the application has chosen is bound to its request, so that it can drop no other
     /// write. Call once, before the write goes to an issuing replica.
-    #[inline]
+    #[inline(always)]
     pub fn bind_token(&mut self) {
         if self.must_bind_token() {
-            self.token = self.token.map(|token| toggle_binding(&token, &self.to_change()));
+            self.token = self.find_bound_token();
         }
+    }
+
+    #[cold]
+    fn find_bound_token(&self) -> Option<Token> {
+        Some(toggle_binding(self.token.as_ref()?, &self.to_change()))
     }
 
     fn must_bind_token(&self) -> bool {

@@ -81,7 +81,12 @@ impl<E: NodeEnv> Requests<E> {
             let header = reply.build_quorum_header(Status::Ok, acks, now);
             self.connections.finish_request(&reply.to, |out| match operation {
                 FastOperation::Put(put) => {
-                    write_put_reply(&header, put.hlc, strip_note(ticket.bytes(put.context)), out);
+                    write_put_reply(
+                        (reply, &header),
+                        put.hlc,
+                        strip_note(ticket.bytes(put.context)),
+                        out,
+                    );
                 }
                 FastOperation::Get(get) => {
                     let mut view = self.replies.build_object_view(reply, *hash, *conflicts, now);
@@ -103,7 +108,7 @@ impl<E: NodeEnv> Requests<E> {
             }
             (Ok(_), _) => self.connections.send_reply(&ack.reply, |out| {
                 let header = ack.reply.build_header(Status::Ok);
-                write_put_reply(&header, ack.hlc, &ack.encoded_context, out);
+                write_put_reply((&ack.reply, &header), ack.hlc, &ack.encoded_context, out);
             }),
             (Err(error), _) => {
                 count(&self.context.counters().in_doubt);

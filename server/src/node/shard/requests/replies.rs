@@ -182,7 +182,9 @@ impl<E: NodeEnv> Replies<E> {
         out: &mut Vec<u8>,
     ) -> Result<(), RequestError> {
         match (success, &client.detail) {
-            (Success::Written { hlc, result }, _) => write_put_reply(header, *hlc, result, out),
+            (Success::Written { hlc, result }, _) => {
+                write_put_reply((&client.reply, header), *hlc, result, out)
+            }
             (Success::Read(found) | Success::Confirmed(found), _) => {
                 let object = found.object.as_deref();
                 let excerpt = self.cut_excerpt(client.hash, object, client.selection());
@@ -256,10 +258,23 @@ fn encode_get_reply(object: &[u8], view: ObjectView) -> Result<Vec<u8>, ObjectEr
 }
 
 #[inline]
-pub(super) fn write_put_reply(header: &ReplyHeader, hlc: Hlc, result: &[u8], out: &mut Vec<u8>) {
+pub(super) fn write_put_reply(
+    (reply, header): (&PendingReply, &ReplyHeader),
+    hlc: Hlc,
+    result: &[u8],
+    out: &mut Vec<u8>,
+) {
     let mut frame = FrameWriter::reply(out, header);
     PutReply::write(frame.body(), hlc, |into| into.extend_from_slice(result));
-    frame.finish();
+    finish_reply(reply, frame);
+}
+
+#[inline(always)]
+fn finish_reply(reply: &PendingReply, frame: FrameWriter<'_>) {
+    match reply.is_translated() {
+        true => frame.finish_without_checksum(),
+        false => frame.finish(),
+    };
 }
 
 /// Writes nothing if the stored object is damaged.
@@ -276,10 +291,7 @@ pub(super) fn write_reply(
             if status != Status::Ok {
                 frame.set_reply_header(&ReplyHeader { status, ..*header });
             }
-            match reply.is_translated() {
-                true => frame.finish_without_checksum(),
-                false => frame.finish(),
-            };
+            finish_reply(reply, frame);
             Ok(status)
         }
         Err(error) => Err(RequestError::from_damaged_object(&error)),

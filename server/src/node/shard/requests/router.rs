@@ -6,7 +6,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_ring::quorum::ReplicaSet;
 use coronet_ring::rpc::operation;
-use coronet_ring::{Conflicts, Micros, PartitionId, Subpartition, key_hash};
+use coronet_ring::{Conflicts, Micros, PartitionId, Subpartition};
 
 use super::plan::{Replicas, Role};
 use crate::node::counters::count;
@@ -150,13 +150,15 @@ impl<E: NodeEnv> Router<E> {
     }
 
     /// Records the key's partition and owner in `reply`. Returns `None` if another core owns it.
+    #[inline(always)]
     pub(super) fn route_key<'a>(
         &self,
         keyspace: &OpenKeyspace<E>,
-        key: &'a [u8],
+        request: &DecodedRequest<'a>,
         reply: &mut PendingReply,
     ) -> Option<HashedKey<'a>> {
-        let key_hash = key_hash(key);
+        let (key, key_hash) = (request.body.key().unwrap_or_default(), request.key_hash);
+        debug_assert_eq!(key_hash, coronet_ring::key_hash(key));
         let partition = self.context.partition_map().partition_of_hash(key_hash);
         reply.partition = partition;
         reply.owner = self.context.partition_map().core_of(partition);

@@ -103,8 +103,7 @@ impl<E: NodeEnv> Writes<E> {
         reply: &mut PendingReply,
         pass: Pass,
     ) -> Result<ReplyState, RequestError> {
-        let key = request.body.key().unwrap_or_default();
-        let Some(key) = self.router.route_key(keyspace, key, reply) else {
+        let Some(key) = self.router.route_key(keyspace, request, reply) else {
             return self.router.forward_request(request, reply);
         };
         let (routed, route) = (&RoutedRequest { request, keyspace, key }, reply.to.route);

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use coronet_lsm::env::{Env, Nanos, TaskClass};
+use coronet_lsm::env::{Env, Nanos};
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::frame::TOKEN_BYTES;
 use coronet_net::{Op, RequestHeader, Status};
@@ -13,8 +13,8 @@ use coronet_sim::{Rng, Sim, SimEnv};
 use futures_util::future::join_all;
 
 use super::cluster::Cluster;
-use super::redis::{RedisClient, RedisReply};
 use super::{Options, Pace};
+use coronet_sim_cluster::redis_client::{RedisClient, RedisReply};
 use coronet_sim_cluster::{Client, Reply};
 use coronet_tools::bench::histogram::Latencies;
 
@@ -58,6 +58,7 @@ pub(super) struct Clients {
     replicas: RefCell<Vec<Vec<usize>>>,
     /// By host; those of one data core are adjacent.
     connections: RefCell<Vec<Vec<Rc<Client>>>>,
+    redis_clients: RefCell<Vec<Rc<RedisClient>>>,
     /// `None` during the fill.
     pace: Cell<Option<Pace>>,
     /// Counts the changes of the pace; each ends the arrivals of the previous one.
@@ -88,6 +89,7 @@ impl Clients {
             partition_map,
             replicas: RefCell::default(),
             connections: RefCell::new(vec![Vec::new(); cluster.count_hosts()]),
+            redis_clients: RefCell::default(),
             pace: Cell::new(None),
             pace_version: Cell::new(0),
             in_flight: Cell::new(0),
@@ -157,45 +159,39 @@ impl Clients {
     pub fn start_redis(&self, cluster: &Cluster, depth: usize) -> Result<(), String> {
         let Options { nodes, data_cores, connections, .. } = self.options;
         for host in (0..nodes).cycle().take(nodes * usize::from(data_cores) * connections) {
-            let client =
-                cluster.transport(host).and_then(|node| RedisClient::connect(&self.env, node));
-            let mut client = client.ok_or(format!("node {} accepts no Redis clients", host + 1))?;
-            let this = Weak::clone(&self.this);
-            self.env.spawn(TaskClass::Foreground, async move {
-                while Self::run_pipeline(&this, &mut client, depth).await.is_some() {}
-                this.upgrade().iter().for_each(|this| this.results.borrow_mut().failed += 1);
-            });
+            let (this, sent) = (Weak::clone(&self.this), Cell::new(self.env.now()));
+            let on_reply = move |client: &RedisClient, reply| {
+                let Some(this) = this.upgrade() else { return };
+                this.record_redis_reply(reply, sent.get());
+                if client.count_pending() == 0 {
+                    sent.set(this.env.now());
+                    this.send_pipeline(client, depth);
+                }
+            };
+            let client = cluster.transport(host).and_then(|it| RedisClient::connect(it, on_reply));
+            let client = client.ok_or(format!("node {} accepts no Redis clients", host + 1))?;
+            self.send_pipeline(&client, depth);
+            self.redis_clients.borrow_mut().push(client);
         }
         Ok(())
     }
 
-    /// `None` once the run or the connection has ended.
-    async fn run_pipeline(this: &Weak<Self>, client: &mut RedisClient, depth: usize) -> Option<()> {
-        let sent = this.upgrade()?.queue_pipeline(client, depth);
-        client.send_pipeline().await?;
-        for _ in 0..depth {
-            let reply = client.read_reply().await?;
-            let this = this.upgrade()?;
-            let (nanos, mut results) = (this.env.now().0 - sent.0, this.results.borrow_mut());
-            results.misses += u64::from(matches!(reply, RedisReply::Absent));
-            match reply {
-                RedisReply::Value | RedisReply::Absent => results.gets.record(nanos),
-                RedisReply::Stored => results.puts.record(nanos),
-                RedisReply::Error => results.failed += 1,
-            }
-        }
-        Some(())
+    fn send_pipeline(&self, client: &RedisClient, depth: usize) {
+        let commands = (0..depth).map(|_| match self.draw_call() {
+            (key, Op::Get) => vec![b"GET".to_vec(), format_key(key)],
+            (key, _) => vec![b"SET".to_vec(), format_key(key), self.value.clone()],
+        });
+        client.send_pipeline(&Vec::from_iter(commands));
     }
 
-    /// Returns the time.
-    fn queue_pipeline(&self, client: &mut RedisClient, depth: usize) -> Nanos {
-        for _ in 0..depth {
-            match self.draw_call() {
-                (key, Op::Get) => client.queue_command(&[b"GET", &format_key(key)]),
-                (key, _) => client.queue_command(&[b"SET", &format_key(key), &self.value]),
-            }
+    fn record_redis_reply(&self, reply: RedisReply, sent: Nanos) {
+        let (nanos, mut results) = (self.env.now().0 - sent.0, self.results.borrow_mut());
+        results.misses += u64::from(reply == RedisReply::Absent);
+        match reply {
+            RedisReply::Value | RedisReply::Absent => results.gets.record(nanos),
+            RedisReply::Stored => results.puts.record(nanos),
+            RedisReply::Error => results.failed += 1,
         }
-        self.env.now()
     }
 
     /// Forgets the results since the previous window, except for the failures.

@@ -16,7 +16,6 @@
 mod clients;
 mod cluster;
 mod costs;
-mod redis;
 mod storage;
 mod window;
 
