@@ -21,7 +21,7 @@ const FIRST_SEEDS: &[(Bug, u64)] = &[
     (Bug::StuckReplicaAwaited, 23),
     (Bug::FallbackDeniesValue, 41),
     (Bug::AvailableNeedsMajority, 38),
-    (Bug::SuspectsHidden, 23),
+    (Bug::SuspectsHidden, 45),
     (Bug::RepairSkipped, 30),
     (Bug::WriteBackSkipped, 66),
     (Bug::ListIgnoresSplit, 14),
