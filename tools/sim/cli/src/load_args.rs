@@ -86,8 +86,9 @@ pub struct LoadArgs {
     /// Make the keyspace linearizable, so that each write is a round.
     #[arg(long)]
     linearizable: bool,
-    /// Send GET and SET as Redis clients do, in pipelines of --depth commands.
-    #[arg(long, conflicts_with_all = ["rate", "failures", "join", "r", "w"])]
+    /// Send GET and SET as Redis clients do, in pipelines of --depth commands. Only for `perf/counts`:
+    /// the cost model has no price for these commands, so rates and latencies are too good.
+    #[arg(long, hide = true, conflicts_with_all = ["rate", "failures", "join", "r", "w"])]
     redis: bool,
     /// Measure each window for this many simulated milliseconds.
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=600_000))]

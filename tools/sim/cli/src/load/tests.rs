@@ -65,13 +65,14 @@ fn closed_loop_saturates_the_core_at_its_service_rate() {
 }
 
 #[test]
-fn redis_clients_find_the_filled_keys_and_saturate_the_core() {
-    let options = Options { is_redis: true, ..build_options(1, Pace::Depth(8)) };
-    let window = &run_windows(&options)[0];
-    assert_near(window.data_core, 1.0);
-    assert_eq!(window.misses + window.failed, 0);
-    let window = &run_windows(&Options { has_fill: false, ..options })[0];
-    assert!(window.misses > 0 && window.failed == 0);
+fn redis_clients_find_only_the_filled_keys() {
+    for has_fill in [true, false] {
+        let options = build_options(1, Pace::Depth(8));
+        let window = Duration::from_millis(20);
+        let window = &run_windows(&Options { is_redis: true, has_fill, window, ..options })[0];
+        assert!(window.requests > 0 && window.failed == 0);
+        assert_eq!(window.misses, if has_fill { 0 } else { window.requests });
+    }
 }
 
 #[test]
