@@ -1,8 +1,11 @@
 //! Orders replies like their requests, and serializes conflicting requests for one key.
 
-use std::collections::{BTreeMap, VecDeque, btree_map};
+use std::collections::{VecDeque, hash_map};
 
-use super::MAX_GROUP_REQUESTS;
+use ahash::RandomState;
+
+/// A larger table is freed when its last key leaves, which bounds the memory of an idle connection.
+const MAX_IDLE_KEYS: usize = 256;
 
 /// The requests of a connection without a complete reply, and the replies that wait for earlier
 /// ones.
@@ -130,16 +133,20 @@ pub(super) enum KeyUse {
 /// a client that pipelines a write and a read of one key expects to read what it has written.
 ///
 /// Uses of different kinds wait for each other, so all concurrent uses of a key have one kind.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct KeysInUse {
-    /// Key hashes of up to one group of reads. Most reads complete at once and in order, so their
-    /// removal needs no search.
-    reads: VecDeque<u64>,
-    /// The kind of use and the number of requests, by key hash, for all requests not in `reads`.
-    others: BTreeMap<u64, (KeyUse, u32)>,
+    /// The kind of use and the number of requests, by key hash.
+    #[expect(clippy::disallowed_types, reason = "the caller gives the seed, and nothing iterates")]
+    uses: hash_map::HashMap<u64, (KeyUse, u32), RandomState>,
 }
 
 impl KeysInUse {
+    /// A client that knew the seed could choose keys that collide.
+    pub(super) fn new([a, b]: [u64; 2]) -> Self {
+        #[expect(clippy::disallowed_types, reason = "as for the field")]
+        KeysInUse { uses: hash_map::HashMap::with_hasher(RandomState::with_seeds(a, b, !a, !b)) }
+    }
+
     /// Whether a request must wait for an earlier one with the same key. Single writes need not
     /// wait for each other if the node preserves their order.
     pub(super) fn has_conflict(
@@ -148,10 +155,7 @@ impl KeysInUse {
         key_use: KeyUse,
         writes_are_ordered: bool,
     ) -> bool {
-        if key_use != KeyUse::Read && self.reads.contains(&hash) {
-            return true;
-        }
-        self.others.get(&hash).is_some_and(|(earlier, _)| match (earlier, key_use) {
+        self.uses.get(&hash).is_some_and(|(earlier, _)| match (earlier, key_use) {
             (KeyUse::Read, KeyUse::Read) => false,
             (KeyUse::Write, KeyUse::Write)
             | (KeyUse::Increment, KeyUse::Increment)
@@ -162,21 +166,18 @@ impl KeysInUse {
 
     /// Registers a request's use of a key. The request must have no conflict.
     pub(super) fn add(&mut self, hash: u64, key_use: KeyUse) {
-        if key_use == KeyUse::Read && self.reads.len() < MAX_GROUP_REQUESTS {
-            return self.reads.push_back(hash);
-        }
-        self.others.entry(hash).or_insert((key_use, 0)).1 += 1;
+        self.uses.entry(hash).or_insert((key_use, 0)).1 += 1;
     }
 
     /// Reverts one call of [`Self::add`].
     pub(super) fn remove(&mut self, hash: u64) {
-        if let Some(at) = self.reads.iter().position(|read| *read == hash) {
-            self.reads.swap_remove_front(at);
-        } else if let btree_map::Entry::Occupied(mut entry) = self.others.entry(hash) {
-            entry.get_mut().1 -= 1;
-            if entry.get().1 == 0 {
-                entry.remove();
-            }
+        let hash_map::Entry::Occupied(mut entry) = self.uses.entry(hash) else { return };
+        entry.get_mut().1 -= 1;
+        if entry.get().1 == 0 {
+            entry.remove();
+        }
+        if self.uses.is_empty() && self.uses.capacity() > MAX_IDLE_KEYS {
+            self.uses.shrink_to_fit();
         }
     }
 }
@@ -212,7 +213,7 @@ mod tests {
     fn reads_and_ordered_writes_share_a_key() {
         let uses = [KeyUse::Read, KeyUse::Write, KeyUse::Update];
         for (earlier, later) in uses.into_iter().flat_map(|a| uses.map(|b| (a, b))) {
-            let mut keys = KeysInUse::default();
+            let mut keys = KeysInUse::new([1, 2]);
             keys.add(7, earlier);
             let both_read = (earlier, later) == (KeyUse::Read, KeyUse::Read);
             let both_write = (earlier, later) == (KeyUse::Write, KeyUse::Write);
@@ -224,11 +225,19 @@ mod tests {
 
     #[test]
     fn key_is_in_use_until_its_last_request_ends() {
-        let mut keys = KeysInUse::default();
-        (0..=MAX_GROUP_REQUESTS).for_each(|_| keys.add(7, KeyUse::Read));
-        (0..MAX_GROUP_REQUESTS).for_each(|_| keys.remove(7));
+        let mut keys = KeysInUse::new([1, 2]);
+        (0..=16).for_each(|_| keys.add(7, KeyUse::Read));
+        (0..16).for_each(|_| keys.remove(7));
         assert!(keys.has_conflict(7, KeyUse::Write, true));
         keys.remove(7);
         assert!(!keys.has_conflict(7, KeyUse::Write, true));
+    }
+
+    #[test]
+    fn command_with_many_keys_leaves_no_large_table() {
+        let mut keys = KeysInUse::new([1, 2]);
+        (0..16_384).for_each(|hash| keys.add(hash, KeyUse::Write));
+        (0..16_384).for_each(|hash| keys.remove(hash));
+        assert_eq!(keys.uses.capacity(), 0);
     }
 }

@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::display::Base64Display;
 use base64::engine::GeneralPurpose;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use core::fmt::NumBuffer;
 use coronet_wire::Quorum;
 
 /// Encodes causal contexts and cursors, which must be safe in URLs.
@@ -38,13 +39,5 @@ pub(super) fn write_opaque(out: &mut Vec<u8>, bytes: &[u8]) {
 
 #[inline]
 pub(super) fn write_decimal(out: &mut Vec<u8>, number: usize) {
-    let start = out.len();
-    let mut rest = number;
-    loop {
-        out.push(b'0' + (rest % 10) as u8);
-        rest /= 10;
-        if rest == 0 {
-            return out[start..].reverse();
-        }
-    }
+    out.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
 }

@@ -132,7 +132,7 @@ impl HttpConnection {
             bytes_to_skip: 0,
             login: None,
             queue: ReplyQueue::default(),
-            keys: KeysInUse::default(),
+            keys: KeysInUse::new(tokens.seed),
             last_get: GetTemplate::default(),
             keyspaces: KeyspaceNames::default(),
             stream: None,

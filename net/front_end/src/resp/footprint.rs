@@ -1,34 +1,24 @@
 //! The keys and values of a command, by which a connection orders and limits it.
 
 use coronet_ring::key_hash;
+use smallvec::SmallVec;
 
 use super::command::{Command, ManyKeys};
 use super::data_types::TypedCommand;
 use crate::queue::KeyUse;
 
 /// The key hashes of a command. Allocates only for commands with several keys.
-#[derive(Debug, Default)]
-pub(super) struct KeyHashes {
-    first: Option<u64>,
-    others: Vec<u64>,
-}
+pub(super) type KeyHashes = SmallVec<u64, 1>;
 
-impl KeyHashes {
-    pub(super) fn of(command: &Command<'_>) -> Self {
-        let mut hashes = KeyHashes::default();
-        command.for_each_key(|key| match hashes.first {
-            None => hashes.first = Some(key_hash(key)),
-            Some(_) => hashes.others.push(key_hash(key)),
-        });
+impl Command<'_> {
+    #[inline]
+    pub(super) fn hash_keys(&self) -> KeyHashes {
+        let mut hashes = KeyHashes::new();
+        self.for_each_key(|key| hashes.push(key_hash(key)));
         hashes
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &u64> {
-        self.first.iter().chain(&self.others)
-    }
-}
-
-impl Command<'_> {
+    #[inline]
     pub(super) fn for_each_key(&self, mut visit: impl FnMut(&[u8])) {
         match self {
             Command::Read { key, .. }

@@ -5,6 +5,8 @@ use std::ops::Range;
 /// Longest line: the length of an array or string, or a command typed by hand.
 const MAX_LINE_BYTES: usize = 64 << 10;
 const MAX_ARGUMENTS: usize = 64 << 10;
+/// So many fit into 32 bits.
+const MAX_USUAL_DIGITS: usize = 9;
 
 pub(super) fn describe_malformed(text: &str) -> String {
     format!("ERR Protocol error: {text}")
@@ -53,6 +55,9 @@ impl CommandParser {
     ) -> Result<Option<usize>, String> {
         if self.remaining.is_none() {
             self.arguments.clear();
+            self.remaining = self.read_usual_length(input, b'*', MAX_ARGUMENTS);
+        }
+        if self.remaining.is_none() {
             let Some(line) = self.read_line(input)? else { return Ok(None) };
             match input[line.clone()].split_first() {
                 Some((b'*', length)) => {
@@ -94,9 +99,36 @@ impl CommandParser {
         Ok(Some(self.finish_command()))
     }
 
+    /// Consumes a whole line with a valid length as libraries send it, without a search for its end.
+    #[inline(always)]
+    fn read_usual_length(&mut self, input: &[u8], kind: u8, max: usize) -> Option<usize> {
+        let mut rest = input.get(self.at..)?.strip_prefix(&[kind])?;
+        let mut length = None;
+        for _ in 0..MAX_USUAL_DIGITS {
+            let [digit @ b'0'..=b'9', tail @ ..] = rest else { break };
+            (length, rest) = (Some(length.unwrap_or(0) * 10 + usize::from(digit - b'0')), tail);
+        }
+        let (length, rest) = (length.filter(|it| *it <= max)?, rest.strip_prefix(b"\r\n")?);
+        self.at = input.len() - rest.len();
+        self.searched = self.at;
+        Some(length)
+    }
+
     /// Consumes the line that precedes an argument.
-    #[inline(always)] // as `read_line`
+    #[inline(always)]
     fn read_length(
+        &mut self,
+        input: &[u8],
+        limits: CommandLimits,
+    ) -> Result<Option<usize>, String> {
+        match self.read_usual_length(input, b'$', limits.argument) {
+            Some(length) => Ok(Some(length)),
+            None => self.read_other_length(input, limits),
+        }
+    }
+
+    #[cold]
+    fn read_other_length(
         &mut self,
         input: &[u8],
         limits: CommandLimits,
@@ -183,7 +215,6 @@ impl CommandParser {
     }
 
     /// Consumes a line; the result excludes its end.
-    #[inline(always)] // its result would go through memory three times per GET
     fn read_line(&mut self, input: &[u8]) -> Result<Option<Range<usize>>, String> {
         let unsearched = input.get(self.searched..).unwrap_or_default();
         let Some(newline) = unsearched.iter().position(|byte| *byte == b'\n') else {
@@ -210,14 +241,7 @@ impl CommandParser {
 }
 
 fn parse_length(digits: &[u8]) -> Option<i64> {
-    match digits {
-        // Fast path: most lengths of commands, names and keys have one or two digits.
-        [ones @ b'0'..=b'9'] => Some(i64::from(ones - b'0')),
-        [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => {
-            Some(i64::from((tens - b'0') * 10 + (ones - b'0')))
-        }
-        _ => std::str::from_utf8(digits).ok()?.parse().ok(),
-    }
+    std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
 /// Splits a line at spaces, except between quotes.
@@ -284,6 +308,7 @@ mod tests {
         assert_eq!(parse_command(b"\r\nPING\r\n"), words(2, &[]));
         assert_eq!(parse_command(b"*-10\r\nPING\r\n"), words(6, &[]));
         assert_eq!(parse_command(b"*1\r\n$4\r\nPIN"), Ok(None));
+        assert_eq!(parse_command(b"*+1\n$0000000004\r\nPING\r\n"), words(23, &["PING"]));
     }
 
     #[test]

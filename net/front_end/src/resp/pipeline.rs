@@ -33,7 +33,7 @@ pub(super) struct PendingCommand {
     pub explanations: Option<Box<Explanations>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Pipeline {
     queue: ReplyQueue<PendingCommand>,
     keys: KeysInUse,
@@ -47,6 +47,19 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
+    /// `seed`: random, and of this connection.
+    pub fn new(seed: [u64; 2]) -> Self {
+        Pipeline {
+            queue: ReplyQueue::default(),
+            keys: KeysInUse::new(seed),
+            batches: BatchQueue::default(),
+            collected_bytes: 0,
+            has_barrier: false,
+            counts: CommandCounts::default(),
+            refusals: RefusalLog::default(),
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }

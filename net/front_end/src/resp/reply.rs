@@ -1,11 +1,10 @@
 //! Encodes replies in RESP2 and RESP3.
 
-use std::io::Write;
+use core::fmt::NumBuffer;
 
 use coronet_wire::codec::DecodeError;
 
 use super::errors::describe_invalid_reply;
-use crate::text::write_decimal;
 
 /// The type, the length and two ends of lines.
 const MAX_BULK_OVERHEAD_BYTES: usize = 1 + 20 + 2 * 2;
@@ -18,10 +17,22 @@ pub(super) struct Encoder<'a> {
     pub(super) is_resp3: bool,
 }
 
-// Writing to a `Vec` cannot fail.
 impl Encoder<'_> {
+    #[inline]
+    fn write_line(&mut self, kind: u8, text: &str) {
+        self.out.push(kind);
+        self.out.extend_from_slice(text.as_bytes());
+        self.out.extend_from_slice(b"\r\n");
+    }
+
+    #[inline]
+    fn write_length(&mut self, kind: u8, len: usize) {
+        self.write_line(kind, len.format_into(&mut NumBuffer::new()));
+    }
+
+    #[inline]
     pub(super) fn write_simple(&mut self, text: &str) {
-        let _ = write!(self.out, "+{text}\r\n");
+        self.write_line(b'+', text);
     }
 
     /// `text` begins with the kind of the error in capitals.
@@ -37,15 +48,13 @@ impl Encoder<'_> {
     }
 
     pub(super) fn write_integer(&mut self, number: i64) {
-        let _ = write!(self.out, ":{number}\r\n");
+        self.write_line(b':', number.format_into(&mut NumBuffer::new()));
     }
 
     pub(super) fn write_bulk(&mut self, bytes: &[u8]) {
         // Otherwise the end of the line would double the buffer of a large value.
         self.out.reserve(bytes.len() + MAX_BULK_OVERHEAD_BYTES);
-        self.out.push(b'$');
-        write_decimal(self.out, bytes.len());
-        self.out.extend_from_slice(b"\r\n");
+        self.write_length(b'$', bytes.len());
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");
     }
@@ -74,18 +83,18 @@ impl Encoder<'_> {
 
     /// Starts an array; the caller appends `len` values.
     pub(super) fn write_array(&mut self, len: usize) {
-        let _ = write!(self.out, "*{len}\r\n");
+        self.write_length(b'*', len);
     }
 
     /// Starts a set; the caller appends `len` members.
     pub(super) fn write_set(&mut self, len: usize) {
-        let _ = write!(self.out, "{}{len}\r\n", if self.is_resp3 { '~' } else { '*' });
+        self.write_length(if self.is_resp3 { b'~' } else { b'*' }, len);
     }
 
     /// Starts a map; the caller appends `len` keys, each followed by its value.
     pub(super) fn write_map(&mut self, len: usize) {
         if self.is_resp3 {
-            let _ = write!(self.out, "%{len}\r\n");
+            self.write_length(b'%', len);
         } else {
             self.write_array(2 * len);
         }

@@ -11,7 +11,6 @@ use super::arguments::Arguments;
 use super::command::Command;
 use super::decode::{decode_named, find_name};
 use super::errors::format_error;
-use super::footprint::KeyHashes;
 use super::login::{Admission, RespLogin};
 use super::parse::{CommandLimits, CommandParser, describe_malformed};
 use super::pipeline::{PendingCommand, Pipeline};
@@ -63,7 +62,7 @@ impl RespConnection {
             },
             partitions: config.partitions,
             parser: CommandParser::default(),
-            pipeline: Pipeline::default(),
+            pipeline: Pipeline::new(tokens.seed),
             session: Session::new((tokens.seed[0] >> 1) as i64),
             tokens,
             transactions: Transactions::default(),
@@ -210,7 +209,7 @@ impl RespConnection {
         self.try_redirect(args, node, output) || self.run_command(args, node, to_node, output)
     }
 
-    #[inline]
+    #[inline(always)]
     fn try_redirect(
         &mut self,
         args: Arguments<'_>,
@@ -289,7 +288,7 @@ impl RespConnection {
             self.refuse_command(&error, output);
             return true;
         }
-        let key_hashes = KeyHashes::of(&command);
+        let key_hashes = command.hash_keys();
         let key_use = match command.key_use() {
             // A probe reads before it writes.
             KeyUse::Write if matches!(self.session.watch, Watch::Key(_)) => KeyUse::Update,
