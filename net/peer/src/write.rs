@@ -2,6 +2,7 @@
 
 use coronet_ring::bytes::{Reader, read_optional, write_optional};
 use coronet_ring::causality::repetition::Repetition;
+use coronet_ring::causality::rules::WriteRules;
 use coronet_ring::causality::update::WriteKind;
 use coronet_ring::rpc::{AppliedWrite, ClientWrite, Note, OwnedNote, Preface, WriteResult};
 use coronet_ring::{Expiry, Hlc};
@@ -13,6 +14,7 @@ use super::fields::{
 use super::message::MessageError;
 
 pub(super) fn write_client_write(write: &ClientWrite, into: &mut Vec<u8>) {
+    let WriteRules { replace, if_unchanged, expiry } = write.rules;
     into.push(match write.kind {
         WriteKind::Plain => 0,
         WriteKind::Mutation => 1,
@@ -21,31 +23,29 @@ pub(super) fn write_client_write(write: &ClientWrite, into: &mut Vec<u8>) {
     });
     write_option(write.value.as_deref(), into, write_bytes);
     write_bytes(&write.context, into);
-    into.push(write.replace.into());
+    into.push(replace.into());
     write_option(write.token.as_ref(), into, |token, into| into.extend_from_slice(token));
     write_optional(write.first_attempt, into);
-    write_optional(write.expiry.map(|expiry| expiry.0), into);
-    into.extend([write.if_unchanged, write.is_last_resort].map(u8::from));
+    write_optional(expiry.map(|expiry| expiry.0), into);
+    into.extend([if_unchanged, write.is_last_resort].map(u8::from));
 }
 
 pub(super) fn read_client_write(reader: &mut Reader<'_>) -> DecodeResult<ClientWrite> {
-    Ok(ClientWrite {
-        kind: match require_field(reader.u8())? {
-            0 => WriteKind::Plain,
-            1 => WriteKind::Mutation,
-            2 => WriteKind::RetriedMutation,
-            3 => WriteKind::Restore,
-            value => return Err(MessageError::Unknown { what: "kind of write", value }),
-        },
-        value: read_option(reader, "value", read_bytes)?,
-        context: read_bytes(reader)?,
-        replace: read_bool(reader, "replace")?,
-        token: read_option(reader, "token", |reader| require_field(reader.array()))?,
-        first_attempt: require_field(read_optional(reader))?,
-        expiry: require_field(read_optional(reader))?.map(Expiry),
-        if_unchanged: read_bool(reader, "if unchanged")?,
-        is_last_resort: read_bool(reader, "last resort")?,
-    })
+    let kind = match require_field(reader.u8())? {
+        0 => WriteKind::Plain,
+        1 => WriteKind::Mutation,
+        2 => WriteKind::RetriedMutation,
+        3 => WriteKind::Restore,
+        value => return Err(MessageError::Unknown { what: "kind of write", value }),
+    };
+    let (value, context) = (read_option(reader, "value", read_bytes)?, read_bytes(reader)?);
+    let replace = read_bool(reader, "replace")?;
+    let token = read_option(reader, "token", |reader| require_field(reader.array()))?;
+    let first_attempt = require_field(read_optional(reader))?;
+    let expiry = require_field(read_optional(reader))?.map(Expiry);
+    let rules = WriteRules { replace, expiry, if_unchanged: read_bool(reader, "if unchanged")? };
+    let is_last_resort = read_bool(reader, "last resort")?;
+    Ok(ClientWrite { kind, value, context, token, first_attempt, rules, is_last_resort })
 }
 
 pub(super) fn write_preface(preface: &Preface, into: &mut Vec<u8>) {

@@ -11,6 +11,7 @@ use super::{Action, Condition, ConditionalWrite};
 use crate::causality::apply::{Author, WriteClass};
 use crate::causality::repetition::Repetition;
 use crate::causality::retired::MAX_UNWORN_ACTORS;
+use crate::causality::rules::WriteRules;
 use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{
     self, AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind, WriteTime,
@@ -104,7 +105,7 @@ impl<'a> Subject<'a> {
     fn find_requested_expiry(&self) -> Option<Expiry> {
         let lifetime = self.terms().lifetime.filter(|_| !seeded(Bug::LifetimeRunsWhileWaiting));
         let relative = lifetime.map(|millis| Expiry(self.now_millis().saturating_add(millis)));
-        relative.or(self.write.expiry)
+        relative.or(self.write.rules.expiry)
     }
 
     /// Refuses a value whose expiry has passed while its write was waiting: every rival would find
@@ -113,7 +114,7 @@ impl<'a> Subject<'a> {
         let has_passed = |now| expiry.is_some_and(|expiry| expiry.has_passed(now));
         let is_overdue = has_passed(self.now_millis())
             && !has_passed(asked_at)
-            && self.write.plain_rules.is_none()
+            && !self.write.is_plain
             && !seeded(Bug::LifetimeRunsWhileWaiting);
         if is_overdue { Err(ChangeError::TooOld) } else { Ok(()) }
     }
@@ -223,20 +224,17 @@ impl<'a> Subject<'a> {
     }
 
     fn build_change(&self, expiry: Option<Expiry>) -> Change<'a> {
-        let rules = self.write.plain_rules;
-        let if_unchanged = rules.is_some_and(|rules| rules.if_unchanged);
+        let Write { rules, is_plain, conflicts, .. } = *self.write;
         let Terms { is_linearizable, spares_unseen, .. } = self.terms();
         // In one order a write that has waited undoes nothing. But its first attempt may be from
         // before the keyspace became linearizable.
         let is_aged = !is_linearizable || self.write.repetition == Some(Repetition::Retry);
         Change {
-            attempt: rules.filter(|_| is_aged).map(|_| self.stamp.to_attempt(self.write)),
-            if_unchanged,
-            context: (if_unchanged || spares_unseen).then_some(&self.write.context),
+            attempt: (is_plain && is_aged).then(|| self.stamp.to_attempt(self.write)),
+            context: (rules.if_unchanged || spares_unseen).then_some(&self.write.context),
             token: Some(&self.write.token),
-            replace: self.write.conflicts == Conflicts::LastWriteWins,
             ttl: self.write.ttl,
-            expiry,
+            rules: WriteRules { replace: conflicts == Conflicts::LastWriteWins, expiry, ..rules },
             ..Change::default()
         }
     }
@@ -248,10 +246,10 @@ impl<'a> Subject<'a> {
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
         let change = self.build_change(expiry);
-        let deletion = Change { expiry: None, ..change };
+        let deletion = change.with_expiry(None);
         let mutation = Change { kind: WriteKind::Mutation, ..change };
         let expiry = expiry.unwrap_or(Expiry::NEVER);
-        let touch = Change { expiry: Some(expiry), ..mutation };
+        let touch = mutation.with_expiry(Some(expiry));
         match action {
             Action::Batch(batch) => self.apply_batch(batch, into),
             Action::Import(record) => self.apply_record(record, self.stamp.to_hlc(), into),
@@ -300,7 +298,8 @@ impl<'a> Subject<'a> {
         for other in others {
             // With the token, readers would take the values for attempts of one write.
             let (value, expiry) = (Some(other.bytes), other.expiry);
-            let change = Change { value, expiry, ttl: self.write.ttl, ..Change::default() };
+            let change =
+                Change { value, ttl: self.write.ttl, ..Change::default().with_expiry(expiry) };
             let stored = std::mem::take(&mut object);
             applied = update::apply_at(Some(&stored), &change, last_dot, time, &mut object)?;
             if object.len() > self.write.max_value_bytes {
@@ -470,7 +469,7 @@ impl<'a> Subject<'a> {
             WriteClass::Typed | WriteClass::Restore => change,
             WriteClass::Touch => {
                 seen = find_seen();
-                Change { context: Some(&seen), if_unchanged: self.stamp.must_reserve, ..change }
+                Change { context: Some(&seen), ..change.with_if_unchanged(self.stamp.must_reserve) }
             }
             WriteClass::Plain => {
                 seen = find_seen();

@@ -45,12 +45,12 @@ impl Write {
     /// Whether a refusal holds for all attempts. A plain write may instead succeed later, if its
     /// application has chosen the token.
     pub(super) fn is_refusal_final(&self) -> bool {
-        self.plain_rules.is_none() || self.repetition != Some(Repetition::GivenToken)
+        !self.is_plain || self.repetition != Some(Repetition::GivenToken)
     }
 
     /// The token after [`toggle_binding`] with this write.
     pub fn toggle_binding(&self) -> Token {
-        let request = ConditionalWrite::decode(&self.body).filter(|_| self.plain_rules.is_some());
+        let request = ConditionalWrite::decode(&self.body).filter(|_| self.is_plain);
         // A plain write has the same token as with an issuing replica.
         let (kind, value) = match request.map(|it| it.action) {
             Some(Action::Put(value)) => (WriteKind::Plain, Some(value)),
@@ -212,7 +212,7 @@ impl Trial<'_> {
     }
 
     fn is_beside_plain_writes(&self) -> bool {
-        self.write.plain_rules.is_some() && !self.write.terms.is_linearizable
+        self.write.is_plain && !self.write.terms.is_linearizable
     }
 
     /// The object does not remember what an earlier attempt has replaced, or a script has returned.

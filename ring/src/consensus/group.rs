@@ -66,7 +66,7 @@ pub(super) fn decide_group<'a>(
 
 /// The request, if the write is a mutation without a condition, a context or an expiry.
 fn find_simple_mutation(write: &Write) -> Option<ConditionalWrite<'_>> {
-    let is_simple = write.expiry.is_none()
+    let is_simple = write.rules.expiry.is_none()
         && write.terms.lifetime.is_none()
         && !write.terms.spares_unseen
         && write.context == CausalContext::default();
@@ -96,7 +96,7 @@ mod tests {
     use crate::consensus::sequence::decide_in_turn;
     use crate::consensus::tests::{build_stamp, to_operation};
     use crate::data_types::{Mutation, read_siblings};
-    use crate::rpc::operation::{Operation, PlainRules, Results};
+    use crate::rpc::operation::{Operation, Results};
 
     const NOW: u64 = 1 << 50;
 
@@ -158,7 +158,7 @@ mod tests {
             };
             let mut operation = build_operation(&mutation, token);
             let write = operation.write.as_mut().unwrap();
-            write.plain_rules = is_plain.then_some(PlainRules { if_unchanged: false });
+            write.is_plain = is_plain;
             (write.repetition, write.terms.is_dated) = (repetition, is_plain);
             write.first_attempt -= u64::from(is_late) * 10_000_000;
             operation

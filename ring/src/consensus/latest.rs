@@ -138,11 +138,12 @@ mod tests {
     use super::*;
     use crate::causality::repetition::Repetition;
     use crate::causality::replacement::cut_head;
+    use crate::causality::rules::WriteRules;
     use crate::consensus::Condition;
     use crate::consensus::sequence::decide_in_turn;
     use crate::consensus::tests::{build_stamp, to_operation};
     use crate::data_types::Mutation;
-    use crate::rpc::operation::{PlainRules, Terms};
+    use crate::rpc::operation::Terms;
     use crate::{Actor, Dot, Expiry};
 
     const NOW_MILLIS: u64 = 1_000_000_000;
@@ -183,10 +184,10 @@ mod tests {
                 token: [token; 16],
                 repetition,
                 first_attempt: NOW_MILLIS * 1000,
-                expiry: expiry.map(Expiry),
+                rules: WriteRules { expiry: expiry.map(Expiry), ..WriteRules::default() },
                 ttl,
                 max_value_bytes: 10_000,
-                plain_rules: is_plain.then_some(PlainRules { if_unchanged: false }),
+                is_plain,
                 terms: Terms { spares_unseen, is_linearizable: true, ..Terms::default() },
                 ..Write::default()
             }

@@ -139,7 +139,7 @@ impl Task {
     pub(super) fn is_unconditional(&self) -> bool {
         self.list_operations().all(|operation| {
             operation.terms().is_linearizable
-                && operation.write.as_ref().is_some_and(|write| write.plain_rules.is_some())
+                && operation.write.as_ref().is_some_and(|write| write.is_plain)
         })
     }
 

@@ -7,12 +7,13 @@ use super::*;
 use crate::causality::object::hash_head;
 use crate::causality::repetition::Repetition;
 use crate::causality::replacement::Base;
+use crate::causality::rules::WriteRules;
 use crate::causality::token_clock::TokenClock;
-use crate::causality::update::{Change, apply};
+use crate::causality::update::apply;
 use crate::coordinate::Effect;
 use crate::coordinate::outcome::RequestOutcome;
 use crate::quorum::{Peer, ReplicaSet};
-use crate::rpc::operation::{Operation, PlainRules, Terms, Verdict, Write};
+use crate::rpc::operation::{Operation, Terms, Verdict, Write};
 use crate::rpc::register::{Content, Register};
 use crate::rpc::step::{Extent, Promise, Step, Wish};
 use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
@@ -187,7 +188,7 @@ fn build_set() -> Operation {
     to_operation(Write {
         body: ConditionalWrite::new(Condition::Always, Action::Put(b"new")).encode(),
         max_value_bytes: 1000,
-        plain_rules: Some(PlainRules { if_unchanged: false }),
+        is_plain: true,
         terms: Terms { is_linearizable: true, ..Terms::default() },
         ..Write::default()
     })
@@ -403,8 +404,9 @@ fn refusal_of_a_plain_mutation_is_in_doubt_after_a_lost_attempt_if_its_token_is_
     ] {
         with_proposer(|_, world| {
             world.me = NodeId(3);
-            let plain_rules = Some(PlainRules { if_unchanged: true });
-            let operation = to_operation(Write { plain_rules, repetition, ..Write::default() });
+            let rules = WriteRules { if_unchanged: true, ..WriteRules::default() };
+            let operation =
+                to_operation(Write { rules, is_plain: true, repetition, ..Write::default() });
             let mut proposer = Proposer::new(vec![1], operation, false, 1 << 40);
             let effects = &mut Vec::new();
             proposer.tick(world, effects);

@@ -13,7 +13,7 @@ use crate::{Actor, Cycle, Dot, Hlc, NodeId, ObjectRef};
 
 /// An object that covers those with lower times.
 fn build_object(time: u64) -> Vec<u8> {
-    let change = Change { value: Some(b"value"), replace: true, ..Change::default() };
+    let change = Change { value: Some(b"value"), ..Change::default().with_replace(true) };
     write_object(None, &change, Dot::new(Actor(1), time), Hlc(time))
 }
 

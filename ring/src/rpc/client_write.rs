@@ -6,9 +6,10 @@
 pub use coronet_model::options::Durability;
 
 use crate::causality::repetition::Repetition;
+use crate::causality::rules::WriteRules;
 use crate::causality::update::WriteKind;
 use crate::quorum::{QuorumMode, QuorumSize};
-use crate::{Expiry, Micros, Token};
+use crate::{Micros, Token};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClientWrite {
@@ -17,16 +18,11 @@ pub struct ClientWrite {
     pub value: Option<Vec<u8>>,
     /// The client's encoded context; empty for a blind write.
     pub context: Vec<u8>,
-    /// Supersede all siblings that the issuing replica has (last write wins).
-    pub replace: bool,
     pub token: Option<Token>,
     /// When the client first sent the write: microseconds since the Unix epoch, by the servers'
     /// clocks as the client knows them.
     pub first_attempt: Option<u64>,
-    /// `None` applies the keyspace's time to live.
-    pub expiry: Option<Expiry>,
-    /// Refuse the write if the issuing replica has writes that the context does not cover.
-    pub if_unchanged: bool,
+    pub rules: WriteRules,
     /// No complete replica is left to try, so an [incomplete](super::ReplicaError::Incomplete) one applies
     /// the write.
     pub is_last_resort: bool,

@@ -10,6 +10,7 @@ use crate::bytes::{
     write_u64,
 };
 use crate::causality::repetition::Repetition;
+use crate::causality::rules::WriteRules;
 use crate::data_types::Surroundings;
 use crate::{Actor, CausalContext, Conflicts, Expiry, Hlc, Token};
 
@@ -33,14 +34,17 @@ pub struct Write {
     pub repetition: Option<Repetition>,
     /// Microseconds since the Unix epoch.
     pub first_attempt: u64,
-    pub expiry: Option<Expiry>,
+    /// A round has seen the whole object, so `conflicts` takes the place of `replace`. Only a plain
+    /// write has `if_unchanged`.
+    pub rules: WriteRules,
     pub ttl: Option<Duration>,
     pub conflicts: Conflicts,
     pub max_value_bytes: usize,
     pub can_have_imports: bool,
     /// The time in it is ignored.
     pub surroundings: Surroundings,
-    pub plain_rules: Option<PlainRules>,
+    /// The client has sent a write without a condition.
+    pub is_plain: bool,
     pub terms: Terms,
 }
 
@@ -75,12 +79,6 @@ pub struct LoneRound {
 
 /// One for each of the first operations of a round. The others have to wait for the next one.
 pub type Results = Vec<Result<Verdict, ReplicaError>>;
-
-/// The client has sent a plain write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PlainRules {
-    pub if_unchanged: bool,
-}
 
 /// Between nodes, a context is bound to no key and no secret.
 fn write_context(context: &CausalContext, into: &mut Vec<u8>) {
@@ -151,6 +149,7 @@ impl Terms {
 impl Write {
     fn encode(&self, into: &mut Vec<u8>) {
         let Surroundings { has_peers, has_partners, has_stale_nodes, .. } = self.surroundings;
+        let WriteRules { replace: _, if_unchanged, expiry } = self.rules;
         let is_lww = self.conflicts == Conflicts::LastWriteWins;
         let flags = [is_lww, self.can_have_imports, has_peers, has_partners, has_stale_nodes];
         into.extend(flags.map(u8::from));
@@ -159,11 +158,11 @@ impl Write {
         into.extend(self.token);
         into.push(self.repetition.map_or(0, |repetition| repetition as u8));
         write_u64(self.first_attempt, into);
-        write_optional(self.expiry.map(|expiry| expiry.0), into);
+        write_optional(expiry.map(|expiry| expiry.0), into);
         write_optional(self.ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX)), into);
         write_u64(self.max_value_bytes as u64, into);
         self.terms.write(into);
-        into.extend(self.plain_rules.map(|rules| u8::from(rules.if_unchanged)));
+        into.extend(self.is_plain.then_some(u8::from(if_unchanged)));
     }
 
     fn read(reader: &mut Reader<'_>) -> Option<Self> {
@@ -171,7 +170,7 @@ impl Write {
             reader.array()?.map(|flag| flag != 0);
         let surroundings =
             Surroundings { has_peers, has_partners, has_stale_nodes, ..Surroundings::default() };
-        Some(Write {
+        let write = Write {
             body: read_string(reader)?.to_vec(),
             context: read_context(reader)?,
             token: reader.array()?,
@@ -182,15 +181,20 @@ impl Write {
                 _ => return None,
             },
             first_attempt: reader.u64()?,
-            expiry: read_optional(reader)?.map(Expiry),
+            rules: WriteRules {
+                expiry: read_optional(reader)?.map(Expiry),
+                ..WriteRules::default()
+            },
             ttl: read_optional(reader)?.map(Duration::from_millis),
             max_value_bytes: reader.u64()?.try_into().ok()?,
             terms: Terms::read(reader)?,
-            plain_rules: reader.u8().map(|flag| PlainRules { if_unchanged: flag != 0 }),
+            is_plain: !reader.is_empty(),
             conflicts: if is_lww { Conflicts::LastWriteWins } else { Conflicts::Siblings },
             can_have_imports,
             surroundings,
-        })
+        };
+        let if_unchanged = reader.u8().is_some_and(|flag| flag != 0);
+        Some(Write { rules: WriteRules { if_unchanged, ..write.rules }, ..write })
     }
 }
 

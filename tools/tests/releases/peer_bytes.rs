@@ -5,6 +5,7 @@ use coronet_net::ParseOutcome;
 use coronet_peer::{
     Batch, Credit, Frame, FrameKind, HandshakeError, LinkEnds, PeerHandshake, PeerMessage,
 };
+use coronet_ring::causality::rules::WriteRules;
 use coronet_ring::causality::update::WriteKind;
 use coronet_ring::collection::cycles::Progress;
 use coronet_ring::data_types::MutationError;
@@ -69,12 +70,14 @@ fn writes_have_fixed_bytes() {
             kind,
             value: has_options.then(|| "value".into()),
             context: "context".into(),
-            replace: has_options,
             token: has_options.then_some([8; 16]),
             first_attempt: has_options.then_some(9),
-            expiry: has_options.then_some(Expiry(10)),
-            if_unchanged: has_options,
             is_last_resort: !has_options,
+            rules: WriteRules {
+                replace: has_options,
+                expiry: has_options.then_some(Expiry(10)),
+                if_unchanged: has_options,
+            },
         };
         let apply = Call::Apply { write, preface: Preface::default(), durability, hint_for };
         pin_request(&format!("5.{name}"), apply);

@@ -19,7 +19,7 @@ use coronet_ring::rpc::inventory::{
     GarbagePlaces, InventoryRequest, KeyspaceTotal, Totals, TotalsRequest,
 };
 use coronet_ring::rpc::listing::{Chunk, ChunkLimit, KeySummary, PartitionKeys};
-use coronet_ring::rpc::operation::{Operation, PlainRules, Terms, Verdict, Write};
+use coronet_ring::rpc::operation::{Operation, Terms, Verdict, Write};
 use coronet_ring::rpc::register::{Content, Register};
 use coronet_ring::rpc::repair_log::LogPosition;
 use coronet_ring::rpc::step::{
@@ -133,10 +133,10 @@ fn list_operations() -> [(&'static str, Operation); 4] {
     write.max_value_bytes = 11;
     let mut plain = write.clone();
     plain.repetition = Some(Repetition::GivenToken);
-    (plain.expiry, plain.ttl) = (Some(Expiry(12)), Some(Duration::from_millis(13)));
+    (plain.rules.expiry, plain.ttl) = (Some(Expiry(12)), Some(Duration::from_millis(13)));
     (plain.conflicts, plain.surroundings.has_peers) = (Conflicts::LastWriteWins, true);
     (plain.can_have_imports, plain.surroundings.has_stale_nodes) = (false, true);
-    plain.plain_rules = Some(PlainRules { if_unchanged: true });
+    (plain.is_plain, plain.rules.if_unchanged) = (true, true);
     [
         ("read", build(false, None)),
         ("sweep", build(true, None)),
@@ -160,7 +160,7 @@ fn build_applied(result: Option<i64>) -> AppliedChange {
 /// Of a deletion with a token, or else of this removal.
 fn build_first_step(removal: Option<&[u8]>) -> FirstStep<'_> {
     let change = match removal {
-        None => Change { replace: true, token: Some(&[1; 16]), ..Change::default() },
+        None => Change { token: Some(&[1; 16]), ..Change::default().with_replace(true) },
         value => Change { kind: WriteKind::Mutation, value, ..Change::default() },
     };
     FirstStep::describe(&change, &build_applied(None)).unwrap()

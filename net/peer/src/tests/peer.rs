@@ -1,5 +1,6 @@
 //! Peer messages: round trips, damage detection, and a byte example.
 
+use coronet_ring::causality::rules::WriteRules;
 use coronet_ring::causality::update::WriteKind;
 use coronet_ring::collection::cycles::Progress;
 use coronet_ring::data_types::MutationError;
@@ -52,12 +53,10 @@ fn generate_request() -> impl Strategy<Value = Call> {
                 kind,
                 value,
                 context,
-                replace,
                 token,
                 first_attempt,
-                expiry: expiry.map(Expiry),
-                if_unchanged,
                 is_last_resort,
+                rules: WriteRules { replace, expiry: expiry.map(Expiry), if_unchanged },
             },
         );
     let after = proptest::option::of(generate_bytes());
@@ -289,11 +288,9 @@ fn apply_request_encodes_to_known_bytes() {
         is_last_resort: false,
         value: Some(b"v".to_vec()),
         context: b"cx".to_vec(),
-        replace: true,
         token: Some([7; 16]),
         first_attempt: Some(0x0203),
-        expiry: Some(Expiry(0x0405)),
-        if_unchanged: true,
+        rules: WriteRules { replace: true, expiry: Some(Expiry(0x0405)), if_unchanged: true },
     };
     let request = Call::Apply {
         preface: Preface::default(),

@@ -216,7 +216,10 @@ impl CausalContext {
         }
         // The casts are safe: both lengths are at most 256.
         let counts = EntryCounts { vector: vector.len() as u16, dots: dots.len() as u16 };
-        let write = |into: &mut Vec<u8>| vector.iter().chain(dots).for_each(|dot| dot.write(into));
+        let write = |into: &mut Vec<u8>| {
+            vector.iter().for_each(|dot| dot.write(into));
+            dots.iter().for_each(|dot| dot.write(into));
+        };
         Ok(encode_entries(counts, key_hash, secret, into, write))
     }
 
@@ -281,9 +284,8 @@ pub(super) fn encode_entries(
     let start = into.len();
     let entries = usize::from(counts.vector) + usize::from(counts.dots);
     into.reserve(HEADER_BYTES + entries * DOT_BYTES + CHECK_BYTES);
-    into.extend_from_slice(&[VERSION, 0]);
-    into.extend_from_slice(&counts.vector.to_le_bytes());
-    into.extend_from_slice(&counts.dots.to_le_bytes());
+    let ([v0, v1], [d0, d1]) = (counts.vector.to_le_bytes(), counts.dots.to_le_bytes());
+    into.extend_from_slice(&[VERSION, 0, v0, v1, d0, d1]);
     into.extend_from_slice(&key_hash.to_le_bytes());
     write(into);
     let check = xxh3_64_with_seed(&into[start..], secret);

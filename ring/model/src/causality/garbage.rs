@@ -111,6 +111,7 @@ mod tests {
 
     use super::*;
     use crate::causality::hlc::Hlc;
+    use crate::causality::rules::WriteRules;
     use crate::causality::tests::{decode_object, write_object};
     use crate::causality::update::Change;
     use crate::{Actor, Conflicts, merge_all, select_visible};
@@ -119,12 +120,10 @@ mod tests {
         kind: crate::causality::update::WriteKind::Plain,
         value: Some(b"v"),
         context: None,
-        replace: true,
         token: None,
         attempt: None,
         ttl: None,
-        expiry: None,
-        if_unchanged: false,
+        rules: WriteRules { replace: true, expiry: None, if_unchanged: false },
     };
 
     /// Applies each change under an actor of its own; the nth one gets the timestamp n.
@@ -147,7 +146,7 @@ mod tests {
 
     #[test]
     fn stripped_object_expires_with_its_value() {
-        let expiring = Change { expiry: Some(Expiry(5)), ..PUT };
+        let expiring = PUT.with_expiry(Some(Expiry(5)));
         assert!(!has_garbage(&decode_object(&apply_all(&[expiring]))));
         let stored = apply_all(&[PUT, expiring]);
         assert!(has_garbage(&decode_object(&stored)));
@@ -157,7 +156,7 @@ mod tests {
 
     #[test]
     fn dropped_ghost_leaves_its_concurrent_sibling() {
-        let own = apply_all(&[PUT, Change { replace: false, ..PUT }]);
+        let own = apply_all(&[PUT, PUT.with_replace(false)]);
         let dots: Vec<_> = decode_object(&own).siblings().map(|sibling| sibling.dot).collect();
         let left = drop_ghosts(&decode_object(&own), &dots[..1]).unwrap().unwrap();
         assert!(decode_object(&left).siblings().map(|sibling| sibling.dot).eq([dots[1]]));
@@ -168,7 +167,7 @@ mod tests {
     fn forgotten_sibling_survives_on_another_replica() {
         let first = apply_all(&[PUT]);
         for actor in [1, 2].map(Actor) {
-            let change = Change { replace: false, ..PUT };
+            let change = PUT.with_replace(false);
             let both = write_object(Some(&first), &change, Dot::new(actor, 5), Hlc(2));
             let old = [decode_object(&first).siblings().next().unwrap().dot];
             let left = forget_siblings(&decode_object(&both), &old).unwrap().unwrap();
@@ -181,9 +180,7 @@ mod tests {
     fn generate_change() -> impl Strategy<Value = Change<'static>> {
         any::<[bool; 3]>().prop_map(|[is_put, replace, expires]| Change {
             value: PUT.value.filter(|_| is_put),
-            replace,
-            expiry: expires.then_some(Expiry(5)),
-            ..PUT
+            ..PUT.with_replace(replace).with_expiry(expires.then_some(Expiry(5)))
         })
     }
 

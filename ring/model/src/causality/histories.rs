@@ -14,6 +14,7 @@ use super::hlc::Hlc;
 use super::merge::{MergeOutcome, merge, merge_all};
 use super::object::{Object, ObjectRef, Token};
 use super::update::{Attempt, Change, apply};
+use crate::causality::rules::WriteRules;
 use crate::ids::Actor;
 
 const REPLICAS: usize = 4;
@@ -179,12 +180,10 @@ impl World {
             kind: Default::default(),
             value: (!write.delete).then_some(&value[..]),
             context: write.context.as_ref(),
-            replace: write.replace,
             token: Some(&token),
             attempt: Some(Attempt { first: write.sent_at, now: self.now, stable_point: 0 }),
             ttl: None,
-            expiry: None,
-            if_unchanged: false,
+            rules: WriteRules { replace: write.replace, expiry: None, if_unchanged: false },
         };
         let stored = self.stored[replica].as_deref();
         let now = Hlc::from_micros(self.now);

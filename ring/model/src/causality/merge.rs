@@ -237,10 +237,10 @@ mod tests {
                 let change = Change {
                     value: (draws[4] < 200).then_some(b"v"),
                     context: context.as_ref(),
-                    replace: context.is_none(),
                     token: (draws[5] < 200).then_some(&token),
-                    expiry: (draws[6] < 100).then_some(Expiry(1000 + u64::from(draws[7]))),
                     ..Change::default()
+                        .with_replace(context.is_none())
+                        .with_expiry((draws[6] < 100).then_some(Expiry(1000 + u64::from(draws[7]))))
                 };
                 let last_dot = Dot::new(Actor(to as u64 + 1), step);
                 apply(copies[to].as_deref(), &change, last_dot, Hlc::from_micros(step), &mut next)

@@ -46,6 +46,7 @@ pub mod reservation;
 pub mod resolve;
 pub mod restore;
 pub mod retired;
+pub mod rules;
 pub mod second_step;
 pub mod superseded;
 pub mod token_clock;

@@ -69,10 +69,7 @@ impl Repetition {
             && change.kind == WriteKind::Plain
             && self.can_have_expired(change);
         let first = change.attempt.filter(|_| is_limited).map(|it| Hlc::from_micros(it.first));
-        Change {
-            expiry: first.map(|it| Expiry::after(it, change.ttl)).or(change.expiry),
-            ..*change
-        }
+        change.with_expiry(first.map(|it| Expiry::after(it, change.ttl)).or(change.rules.expiry))
     }
 
     fn pin_token(
@@ -91,7 +88,7 @@ impl Repetition {
     /// Whether the object of an earlier attempt may have expired, and the token with it.
     fn can_have_expired(self, change: &Change<'_>) -> bool {
         let Some(Attempt { first, now, .. }) = change.attempt else { return false };
-        let expiry = match (self, change.expiry) {
+        let expiry = match (self, change.rules.expiry) {
             // The first is pinned from the start. The second would expire with its earlier attempt.
             (Repetition::GivenToken, _) | (Repetition::Failover, Some(_)) => return false,
             // A deletion stays until it is collected.
@@ -164,8 +161,9 @@ pub fn guard_refusal(
 /// seen. The context names that one by its dot, and only a copy that has the dot knows its token.
 pub fn can_spare_twin(stored: Option<&[u8]>, change: &Change<'_>) -> bool {
     let (Some(stored), Some(seen)) = (stored, change.context) else { return false };
-    let leaves_siblings =
-        change.kind == WriteKind::Plain && !change.can_replace_unseen() && !change.if_unchanged;
+    let leaves_siblings = change.kind == WriteKind::Plain
+        && !change.can_replace_unseen()
+        && !change.rules.if_unchanged;
     leaves_siblings
         && ObjectRef::decode(stored).is_ok_and(|stored| {
             stored.values().any(|old| old.token.is_some() && !seen.contains(old.dot))

@@ -119,7 +119,6 @@ mod tests {
                 let change = Change {
                     value: (draw(5, 8) > 0).then_some(value.as_bytes()),
                     context: (draw(6, 3) > 0).then_some(&contexts[seen]),
-                    replace: draw(7, 3) == 0,
                     token: (draw(8, 4) > 0).then_some(&token),
                     attempt: Some(Attempt {
                         first: now - draw(9, 3_000_000),
@@ -127,8 +126,9 @@ mod tests {
                         stable_point: 0,
                     }),
                     ttl: (draw(10, 4) == 0).then_some(Duration::from_secs(40)),
-                    if_unchanged: draw(11, 8) == 0,
                     ..Change::default()
+                        .with_replace(draw(7, 3) == 0)
+                        .with_if_unchanged(draw(11, 8) == 0)
                 };
                 let (dot, time) = (Dot::new(Actor(1 + at as u64), step), Hlc::from_micros(now));
                 let applied = apply(copies[at].as_deref(), &change, dot, time, &mut whole);

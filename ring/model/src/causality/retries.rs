@@ -74,7 +74,7 @@ fn build_attempt(first: u64, now: u64) -> Option<Attempt> {
 fn build_old_write(at: u64) -> Change<'static> {
     let value = Some(&b"old"[..]);
     let token = Some(&OLD_TOKEN);
-    Change { value, token, replace: true, attempt: build_attempt(10, at), ..Change::default() }
+    Change { value, token, attempt: build_attempt(10, at), ..Change::default().with_replace(true) }
 }
 
 /// Writes with which another client replaces or deletes the value at `at`, seen or unseen.
@@ -86,7 +86,7 @@ fn build_later_writes(seen: &CausalContext, at: u64) -> [Change<'_>; 4] {
         Change { context: Some(seen), ..delete },
         delete,
         Change { context: Some(seen), value, ..delete },
-        Change { value, replace: true, ..delete },
+        Change { value, ..delete.with_replace(true) },
     ]
 }
 
@@ -230,13 +230,13 @@ fn concurrent_writes_do_not_hide_each_other() {
 
 #[test]
 fn late_write_is_refused_if_it_would_undo_later_ones() {
-    let new = Change { value: Some(b"new"), replace: true, ..Change::default() };
+    let new = Change { value: Some(b"new"), ..Change::default().with_replace(true) };
     let mut replica = Replica::new(1);
     replica.apply_write(14, &new);
     let unseen = replica.try_write(20, &build_old_write(20));
     assert_eq!(unseen, Err(ChangeError::TooOld));
     let context = CausalContext::default();
-    let beside = Change { replace: false, context: Some(&context), ..build_old_write(20) };
+    let beside = Change { context: Some(&context), ..build_old_write(20).with_replace(false) };
     replica.clone().apply_write(20, &beside);
     replica.apply_write(14, &Change::default());
     assert_eq!(replica.try_write(20, &beside), Err(ChangeError::TooOld), "the key was deleted");
@@ -269,7 +269,7 @@ fn forgotten_tokens_are_too_old_only_for_late_writes() {
     }
     assert!(replica.object().superseded().forgotten() > Hlc(0));
     let beside = CausalContext::default();
-    let repeated = Change { replace: false, context: Some(&beside), ..build_old_write(14) };
+    let repeated = Change { context: Some(&beside), ..build_old_write(14).with_replace(false) };
     assert_eq!(replica.try_write(14, &repeated), Err(ChangeError::TooOld));
     let fresh = Change { attempt: build_attempt(13, 14), token: Some(&[9; 16]), ..repeated };
     assert!(!replica.apply_write(14, &fresh).is_retry);
@@ -294,7 +294,7 @@ fn object_with_rare_writes_remembers_nothing() {
 #[test]
 fn object_is_kept_until_all_superseded_siblings_have_expired() {
     let mut replica = Replica::new(1);
-    let put = |ttl| Change { value: Some(b"v"), replace: true, ttl, ..Change::default() };
+    let put = |ttl| Change { value: Some(b"v"), ttl, ..Change::default().with_replace(true) };
     let seconds = |seconds| Some(Duration::from_secs(seconds));
     replica.apply_write(10, &put(seconds(100)));
     assert_eq!(replica.object().expiry(), Expiry(110_000));

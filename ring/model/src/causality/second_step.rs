@@ -35,7 +35,7 @@ impl<'a> FirstStep<'a> {
     /// `None` if the write supersedes nothing beyond its context.
     #[inline]
     pub fn describe(change: &Change<'a>, applied: &AppliedChange) -> Option<Self> {
-        if change.context.is_some() || change.if_unchanged {
+        if change.context.is_some() || change.rules.if_unchanged {
             return None;
         }
         let removal = match change.kind {
@@ -303,7 +303,7 @@ mod tests {
     use crate::causality::tests::{decode_object, write_object};
 
     fn overwrite(stored: Option<&[u8]>, actor: u64, time: u64) -> Vec<u8> {
-        let change = Change { value: Some(b"value"), replace: true, ..Change::default() };
+        let change = Change { value: Some(b"value"), ..Change::default().with_replace(true) };
         write_object(stored, &change, Dot::new(Actor(actor), 10 - time), Hlc(time))
     }
 

@@ -69,7 +69,7 @@ pub fn apply<'a>(
     let is_read = |old: &SiblingRef<'_>| !old.tombstone && !old.typed && seen.contains(old.dot);
     let is_live = |old: &SiblingRef<'_>| !old.expiry.has_passed(now / 1000);
     let last_expiry = stored.values().filter(is_read).map(|value| value.expiry).max();
-    let is_counter_now = change.expiry.is_some()
+    let is_counter_now = change.rules.expiry.is_some()
         && last_expiry.is_none()
         && stored.values().any(|it| is_converted(&it));
     if !stored.context().covers(&seen) || is_counter_now {
@@ -83,7 +83,7 @@ pub fn apply<'a>(
         siblings: 1,
         result: Some(1),
     };
-    let (Some(expiry), Some(last_expiry)) = (change.expiry, last_expiry) else {
+    let (Some(expiry), Some(last_expiry)) = (change.rules.expiry, last_expiry) else {
         into.extend_from_slice(stored_bytes);
         return Ok(applied);
     };
@@ -96,7 +96,7 @@ pub fn apply<'a>(
     let is_extension =
         stored.values().filter(is_read).filter(is_live).any(|old| old.expiry < expiry);
     let marker_expiry = match reservation::find_confirmed(&stored).filter(|it| *it >= expiry) {
-        None if is_extension && change.if_unchanged && !seeded(Bug::ExtensionNotReserved) => {
+        None if is_extension && change.rules.if_unchanged && !seeded(Bug::ExtensionNotReserved) => {
             reservation::encode(&stored, add_margin(expiry, now), into)?;
             applied.hlc = reservation::TIMESTAMP;
             let is_failover = change.kind == WriteKind::RetriedMutation;

@@ -22,6 +22,7 @@ use super::dot::Dot;
 use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef, Token};
+use super::rules::WriteRules;
 use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
 use crate::data_types::MutationError;
 use crate::data_types::numbers::stamp_value;
@@ -106,20 +107,27 @@ pub struct Change<'a> {
     pub value: Option<&'a [u8]>,
     /// `None` for a blind write.
     pub context: Option<&'a CausalContext>,
-    /// Supersede all siblings, seen or not (last write wins).
-    pub replace: bool,
     pub token: Option<&'a Token>,
     /// `None` if the client did not send the time of its first attempt.
     pub attempt: Option<Attempt>,
-    /// Lifetime of the new sibling; `None` is unlimited.
+    /// Lifetime of the new sibling, unless the rules name an expiry; `None` is unlimited.
     pub ttl: Option<Duration>,
-    /// Absolute expiry, which takes precedence over `ttl`.
-    pub expiry: Option<Expiry>,
-    /// Refuse the write if others have written the key since the client read it.
-    pub if_unchanged: bool,
+    pub rules: WriteRules,
 }
 
 impl Change<'_> {
+    pub fn with_replace(self, replace: bool) -> Self {
+        Change { rules: WriteRules { replace, ..self.rules }, ..self }
+    }
+
+    pub fn with_if_unchanged(self, if_unchanged: bool) -> Self {
+        Change { rules: WriteRules { if_unchanged, ..self.rules }, ..self }
+    }
+
+    pub fn with_expiry(self, expiry: Option<Expiry>) -> Self {
+        Change { rules: WriteRules { expiry, ..self.rules }, ..self }
+    }
+
     pub(super) fn has_seen(&self, dot: Dot) -> bool {
         self.context.is_some_and(|context| context.contains(dot))
     }
@@ -140,10 +148,11 @@ impl Change<'_> {
     /// `newest`: the latest timestamp of the stored object.
     #[inline]
     pub(super) fn build_sibling(&self, dot: Dot, newest: Hlc, time: WriteTime) -> SiblingRef<'_> {
-        let latest = self.attempt.filter(|_| self.replace).and_then(Attempt::find_latest_timestamp);
+        let latest =
+            self.attempt.filter(|_| self.rules.replace).and_then(Attempt::find_latest_timestamp);
         let mut hlc = time.hlc.min(latest.unwrap_or(time.hlc)).max(Hlc(newest.0.saturating_add(1)));
         if let (Some(_), Some(value)) = (self.ttl, self.value) {
-            hlc = stamp_value(hlc, value, self.expiry.is_none());
+            hlc = stamp_value(hlc, value, self.rules.expiry.is_none());
         }
         SiblingRef {
             dot,
@@ -152,7 +161,7 @@ impl Change<'_> {
             repeated: false,
             typed: false,
             token: self.token,
-            expiry: self.expiry.unwrap_or_else(|| {
+            expiry: self.rules.expiry.unwrap_or_else(|| {
                 Expiry::after(time.wall, self.ttl.filter(|_| !seeded(Bug::ExpirySkipped)))
             }),
             value: self.value.unwrap_or_default(),
@@ -163,7 +172,7 @@ impl Change<'_> {
     pub(super) fn is_overwrite(&self) -> bool {
         self.value.is_some()
             && self.context.is_none()
-            && !self.if_unchanged
+            && !self.rules.if_unchanged
             && self.can_replace_unseen()
             && self.attempt.is_none_or(|it| !it.is_late() && it.stable_point < it.first)
             && ![Bug::RetryUndoesLaterWrite, Bug::VectorPruned].into_iter().any(seeded)
@@ -179,7 +188,7 @@ impl Change<'_> {
     pub(super) fn can_replace_unseen(&self) -> bool {
         let is_blind = self.context.is_none() || seeded(Bug::DeleteIgnoresContext);
         // A blind deletion removes all siblings that this replica has.
-        let replaces = self.replace && !seeded(Bug::BlindWriteKeepsSiblings);
+        let replaces = self.rules.replace && !seeded(Bug::BlindWriteKeepsSiblings);
         replaces || (self.value.is_none() && is_blind)
     }
 
@@ -336,7 +345,7 @@ pub(super) fn apply_decoded(
         return Ok(applied);
     }
     check_age(&stored, &superseded, change)?;
-    if change.if_unchanged && stored.siblings().any(|old| change.has_missed(&old, now)) {
+    if change.rules.if_unchanged && stored.siblings().any(|old| change.has_missed(&old, now)) {
         return Err(ChangeError::Changed);
     }
     let (mut context, dot) = issue_dot(stored.context(), change, last_dot)?;

@@ -107,9 +107,9 @@ impl Proposer {
 
 /// Whether the write holds only if it is the first after what its client has read.
 fn is_swap(operation: &Operation) -> bool {
-    operation.write.as_ref().is_some_and(|write| match write.plain_rules {
-        Some(rules) => rules.if_unchanged,
-        None => ConditionalWrite::decode(&write.body)
+    operation.write.as_ref().is_some_and(|write| match write.is_plain {
+        true => write.rules.if_unchanged,
+        false => ConditionalWrite::decode(&write.body)
             .is_some_and(|it| matches!(it.condition, Condition::Unchanged | Condition::Equal(_))),
     })
 }

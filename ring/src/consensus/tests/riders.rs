@@ -125,7 +125,7 @@ fn start_crowd(
 #[test]
 fn round_takes_large_writes_by_the_bytes_that_it_copies() {
     let value = vec![7; 64 << 10];
-    let store = |expiry| Some(create_object(&Change { expiry, ..build_put(&value) }));
+    let store = |expiry| Some(create_object(&build_put(&value).with_expiry(expiry)));
     for (condition, returns_previous, repetition, copy, expected) in [
         (Condition::Always, false, None, None, 200),
         (Condition::Always, false, Some(Repetition::Retry), None, 102),

@@ -217,6 +217,7 @@ impl Topology {
 
     /// The splits of the finer placement table. The keys of such a subpartition have the same
     /// replicas in both.
+    #[inline]
     pub fn splits(&self) -> u8 {
         self.table.splits().max(self.other_table().map_or(0, PlacementTable::splits))
     }

@@ -43,7 +43,7 @@ fn start_replicas() -> [Replica; 3] {
 
 /// The token is the value, too.
 fn build_blind(token: &Token) -> Change<'_> {
-    Change { value: Some(token), token: Some(token), replace: true, ..Change::default() }
+    Change { value: Some(token), token: Some(token), ..Change::default().with_replace(true) }
 }
 
 impl Replica {
@@ -75,8 +75,7 @@ impl Replica {
         let change = Change {
             kind: WriteKind::Mutation,
             context,
-            expiry: Some(expiry),
-            ..Change::default()
+            ..Change::default().with_expiry(Some(expiry))
         };
         let mut object = Vec::new();
         touch::apply(self.stored.as_deref(), &change, self.last_dot, self.clock, &mut object)?;
@@ -93,7 +92,8 @@ impl Replica {
 
     fn replace(&mut self, read: &Replica, value: u8) {
         let context = Some(&read.object().context());
-        self.write(&Change { context, replace: false, ..build_blind(&[value; 16]) }, None).unwrap();
+        self.write(&Change { context, ..build_blind(&[value; 16]).with_replace(false) }, None)
+            .unwrap();
     }
 
     fn take_second_step(&mut self, first: FirstStep<'_>, copies: [&Replica; 2]) {
@@ -337,7 +337,7 @@ fn twin_of_a_write_that_a_concurrent_one_has_replaced_is_hidden_after_a_later_on
         let seen = a.object().context();
         let attempt = Some(Attempt { first: a.clock + 1, now: a.clock + 1, stable_point: 0 });
         let context = has_context.then_some(&seen);
-        let later = Change { context, attempt, replace: !has_context, ..build_blind(&[3; 16]) };
+        let later = Change { context, attempt, ..build_blind(&[3; 16]).with_replace(!has_context) };
         a.write(&later, None).unwrap();
         a.merge(&cut_off);
         assert_eq!(a.read(Conflicts::Siblings), [3]);
@@ -347,7 +347,7 @@ fn twin_of_a_write_that_a_concurrent_one_has_replaced_is_hidden_after_a_later_on
 /// Transfers and rebuilds skip an object whose digest is 0.
 #[test]
 fn expired_object_has_a_digest_while_it_guards_against_older_writes() {
-    let expiring = Change { expiry: Some(Expiry(NOW / 1000 + 1)), ..build_blind(&[2; 16]) };
+    let expiring = build_blind(&[2; 16]).with_expiry(Some(Expiry(NOW / 1000 + 1)));
     let [mut plain, mut pinned, mut replacing] = start_replicas();
     plain.write(&expiring, None).unwrap();
     let mut given = pinned.clone();

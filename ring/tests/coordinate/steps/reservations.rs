@@ -16,7 +16,10 @@ impl Replica {
     fn extend(&mut self, seconds: u64, if_unchanged: bool) -> i64 {
         let context = Some(&self.object().context());
         let expiry = Some(Expiry(self.clock / 1000 + seconds * 1000));
-        let change = Change { context, expiry, if_unchanged, ..Change::default() };
+        let change = Change {
+            context,
+            ..Change::default().with_expiry(expiry).with_if_unchanged(if_unchanged)
+        };
         let mut object = Vec::new();
         let applied =
             touch::apply(self.stored.as_deref(), &change, self.last_dot, self.clock, &mut object);
@@ -33,7 +36,7 @@ impl Replica {
 fn sliding_expiry_takes_four_reservations_per_lifetime_and_never_exceeds_the_last() {
     let [mut issuer, mut other, _] = start_replicas();
     let expiry = Some(Expiry(NOW / 1000 + 101_000));
-    issuer.write(&Change { expiry, ..build_blind(&[1; 16]) }, None).unwrap();
+    issuer.write(&build_blind(&[1; 16]).with_expiry(expiry), None).unwrap();
     assert_eq!(issuer.extend(100, true), 1, "a shorter lifetime needs none");
     let mut reservations = 0;
     for _ in 0..100 {
@@ -90,10 +93,10 @@ fn replaced_value_fails_a_reservation_but_no_repeated_mutation_with_the_same_res
 fn write_with_a_context_replies_once_w_replicas_have_the_reservation_that_it_has_met() {
     let [mut issuer, mut other, _] = start_replicas();
     let expiry = Some(Expiry(NOW / 1000 + 1000));
-    issuer.write(&Change { expiry, ..build_blind(&[1; 16]) }, None).unwrap();
+    issuer.write(&build_blind(&[1; 16]).with_expiry(expiry), None).unwrap();
     other.merge(&issuer);
     assert_eq!(other.extend(100, true), RESERVED);
-    issuer.write(&Change { expiry, ..build_blind(&[2; 16]) }, None).unwrap();
+    issuer.write(&build_blind(&[2; 16]).with_expiry(expiry), None).unwrap();
     other.merge(&issuer);
 
     let mut respond = coordinate(&issuer, Vec::new(), Hlc(1));

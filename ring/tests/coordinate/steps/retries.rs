@@ -14,7 +14,7 @@ fn retry_is_refused_once_its_token_may_have_expired() {
             (Change { ttl, ..put }, Repetition::Retry),
             (Change { ttl, ..put }, Repetition::Failover),
             (Change { ttl, value: None, ..put }, Repetition::Retry),
-            (Change { expiry: Some(Expiry(NOW / 1000 + millis)), ..put }, Repetition::Retry),
+            (put.with_expiry(Some(Expiry(NOW / 1000 + millis))), Repetition::Retry),
         ] {
             let [mut empty, mut first, _] = start_replicas();
             let refusal = empty.write(&change, Some(repetition)).err();

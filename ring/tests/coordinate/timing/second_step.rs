@@ -10,7 +10,7 @@ const APPLY_TIMEOUT: u64 = DEADLINE / 4;
 
 fn build_step(is_second_step: bool) -> Reply {
     let change =
-        Change { value: Some(b"v"), token: Some(&[1; 16]), replace: true, ..Change::default() };
+        Change { value: Some(b"v"), token: Some(&[1; 16]), ..Change::default().with_replace(true) };
     let mut object = Vec::new();
     let applied = apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
     let first_step = FirstStep::describe(&change, &applied).unwrap();

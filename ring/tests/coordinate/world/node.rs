@@ -70,9 +70,8 @@ impl Node {
         let change = Change {
             value: write.value.as_deref(),
             context: context.as_ref(),
-            replace: write.replace,
             token: write.token.as_ref(),
-            ..Change::default()
+            ..Change::default().with_replace(write.rules.replace)
         };
         let last_dot = Dot { actor: Actor(me.0 as u64), counter: self.last_counter };
         let mut object = Vec::new();

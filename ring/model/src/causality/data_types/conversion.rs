@@ -212,7 +212,7 @@ mod tests {
 
     /// The number 10, and the counter after its first increment.
     fn convert_number(names_sibling: bool) -> [Vec<u8>; 2] {
-        let change = Change { expiry: Some(Expiry(500)), ..Change::default() };
+        let change = Change::default().with_expiry(Some(Expiry(500)));
         let set = Change { value: Some(b"10"), token: Some(&[7; 16]), ..change };
         let number = write_object(None, &set, last_dot(1), Hlc::from_micros(1000));
         let stored = ObjectRef::decode(&number).unwrap();
@@ -284,7 +284,7 @@ mod tests {
         let touch = |copy: &[u8], actor, expiry| {
             let (context, expiry) = (ObjectRef::decode(copy).unwrap().context(), Expiry(expiry));
             let change =
-                Change { context: Some(&context), expiry: Some(expiry), ..Change::default() };
+                Change { context: Some(&context), ..Change::default().with_expiry(Some(expiry)) };
             let mut touched = Vec::new();
             touch::apply(Some(copy), &change, last_dot(actor), 9000, &mut touched).unwrap();
             touched
@@ -305,7 +305,8 @@ mod tests {
         let seen = ObjectRef::decode(&number).unwrap().context();
         let touch = |copy: &[u8], actor, expiry| {
             let (kind, context, expiry) = (WriteKind::Mutation, Some(&seen), Some(Expiry(expiry)));
-            let change = Change { kind, context, expiry, value: Some(b""), ..Change::default() };
+            let change =
+                Change { kind, context, value: Some(b""), ..Change::default().with_expiry(expiry) };
             let mut touched = Vec::new();
             touch::apply(Some(copy), &change, last_dot(actor), 2000, &mut touched).map(|_| touched)
         };

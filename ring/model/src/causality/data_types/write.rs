@@ -289,14 +289,16 @@ impl<'a> TypedWrite<'a> {
     /// Refuses a write that may have been applied before, or would undo later ones.
     fn check_order(&self) -> Result<(), ChangeError> {
         let (change, replace) = (self.change, self.can_replace_unseen());
-        check_age(&self.stored, &self.stored.superseded(), &Change { replace, ..*change })?;
+        check_age(&self.stored, &self.stored.superseded(), &change.with_replace(replace))?;
         if self.state.receipts.can_have_evicted(self.first_attempt(), self.is_retry())
             || self.can_become_twin()
         {
             return Err(ChangeError::TooOld);
         }
         let now = self.wall;
-        if change.if_unchanged && self.stored.siblings().any(|old| change.has_missed(&old, now)) {
+        if change.rules.if_unchanged
+            && self.stored.siblings().any(|old| change.has_missed(&old, now))
+        {
             return Err(ChangeError::Changed);
         }
         Ok(())
@@ -304,7 +306,7 @@ impl<'a> TypedWrite<'a> {
 
     fn check_type(&self) -> Result<(), MutationError> {
         let conflicts =
-            if self.change.replace { Conflicts::LastWriteWins } else { Conflicts::Siblings };
+            if self.change.rules.replace { Conflicts::LastWriteWins } else { Conflicts::Siblings };
         let mut values = select_visible(&self.stored, conflicts, self.wall.micros() / 1000);
         let can_add = self.mutation.is_some_and(|it| matches!(it.op, MutationOp::Increment(_)));
         let is_wrong = |path: &'a Vec<u8>| {
@@ -339,7 +341,7 @@ impl<'a> TypedWrite<'a> {
         let Surroundings { wall_micros, can_have_expired, .. } = self.surroundings;
         let can_expire = can_have_expired
             || self.change.ttl.is_some()
-            || self.change.expiry.is_some()
+            || self.change.rules.expiry.is_some()
             || self.state.expiry.is_some()
             || !self.state.lifetime.expired.is_empty();
         if can_expire {
@@ -459,7 +461,7 @@ impl<'a> TypedWrite<'a> {
     /// the keyspace's time to live again.
     fn update_expiry(&mut self) -> Expiry {
         let requested =
-            self.change.expiry.map(|expiry| ChosenExpiry { chosen_at: self.hlc, expiry });
+            self.change.rules.expiry.map(|expiry| ChosenExpiry { chosen_at: self.hlc, expiry });
         self.state.expiry = requested.or(self.state.expiry).filter(|_| self.state.has_value(&[]));
         self.state.origin = self.state.origin.filter(|_| self.state.has_value(&[]));
         self.state.expiry.map_or(Expiry::after(self.wall, self.change.ttl), |chosen| chosen.expiry)
@@ -469,7 +471,7 @@ impl<'a> TypedWrite<'a> {
     fn is_concurrent_plain_value(&self, old: &SiblingRef<'_>) -> bool {
         let has_context = self.mutation.is_none() && self.change.context.is_some();
         has_context
-            && !(old.typed || old.tombstone || self.change.replace)
+            && !(old.typed || old.tombstone || self.change.rules.replace)
             && self.change.has_missed(old, self.wall)
     }
 

@@ -58,7 +58,8 @@ mod tests {
         for step in 1..4 {
             let token = [step; 16];
             let value = Some(&b"value"[..]);
-            let change = Change { value, replace: true, token: Some(&token), ..Change::default() };
+            let change =
+                Change { value, token: Some(&token), ..Change::default().with_replace(true) };
             let now = Hlc::from_micros(step.into());
             object = Some(write_object(object.as_deref(), &change, Dot::new(Actor(1), 0), now));
         }

@@ -72,11 +72,10 @@ mod tests {
             let token = [draw(1, 40) as u8; 16];
             let change = Change {
                 value: (draw(2, 30) > 0).then_some(b"12"),
-                replace: draw(3, 30) > 0,
                 token: (draw(4, 5) > 0).then_some(&token),
                 attempt: Some(Attempt { first: now - draw(5, 3000), now, stable_point: 0 }),
                 ttl: (step % 100 < 30).then(|| Duration::from_secs(100 + draw(6, 2))),
-                ..Change::default()
+                ..Change::default().with_replace(draw(3, 30) > 0)
             };
             let last_dot = Dot::new(Actor(1 + draw(7, 3)), draw(8, step + 1));
             let time = WriteTime::new(Hlc::from_micros(now), now);

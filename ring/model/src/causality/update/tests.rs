@@ -63,7 +63,7 @@ fn replacing_write_leaves_one_sibling() {
     let mut stored = None;
     apply_change(&mut stored, &build_put(b"a"));
     apply_change(&mut stored, &build_put(b"b"));
-    let context = apply_first_attempt(&mut stored, &Change { replace: true, ..build_put(b"c") });
+    let context = apply_first_attempt(&mut stored, &build_put(b"c").with_replace(true));
     assert_eq!(decode_values(&stored), [b"c".to_vec()]);
     apply_change(&mut stored, &Change { context: Some(&context), ..build_put(b"d") });
     assert_eq!(decode_values(&stored), [b"d".to_vec()]);

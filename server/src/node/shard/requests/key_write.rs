@@ -7,12 +7,13 @@ use coronet_net::codec::Request;
 use coronet_net::{ErrorCode, Quorum, RequestFlags, RequestHeader};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::repetition::{Repetition, toggle_binding};
+use coronet_ring::causality::rules::WriteRules;
 use coronet_ring::causality::update::{Attempt, Change, ChangeError, WriteKind};
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 use coronet_ring::data_types::MutationError;
-use coronet_ring::rpc::operation::{self, PlainRules, Terms};
+use coronet_ring::rpc::operation::{self, Terms};
 use coronet_ring::rpc::{ClientWrite, PutOptions, PutRequest};
-use coronet_ring::{CausalContext, Conflicts, Expiry, Token};
+use coronet_ring::{CausalContext, Conflicts, Token};
 
 use super::router::RoutedRequest;
 use crate::node::request::Order;
@@ -45,10 +46,8 @@ pub(super) struct KeyWrite<'a> {
     /// As the client has sent it.
     pub encoded_context: Cow<'a, [u8]>,
     pub context: Option<CausalContext>,
-    /// Also replaces the siblings that the context does not cover.
-    pub replace: bool,
+    pub rules: WriteRules,
     pub conflicts: Conflicts,
-    pub if_unchanged: bool,
     pub token: Option<Token>,
     /// The application has chosen the token.
     pub has_given_token: bool,
@@ -58,13 +57,12 @@ pub(super) struct KeyWrite<'a> {
     pub attempt: Option<Attempt>,
     /// That of the keyspace.
     pub ttl: Option<Duration>,
-    /// The expiry that the client has requested.
-    pub expiry: Option<Expiry>,
     /// Milliseconds, if the client has requested the expiry as a duration.
     pub lifetime: Option<u64>,
     /// The client has named a W.
     pub has_named_quorum: bool,
     pub options: PutOptions,
+    pub key_hash: u64,
     /// Hash of key and keyspace, to which contexts are bound.
     pub hash: u64,
     /// Length of the request.
@@ -109,20 +107,24 @@ impl<'a> KeyWrite<'a> {
             value: value.into(),
             encoded_context: encoded_context.into(),
             context,
-            replace: conflicts == Conflicts::LastWriteWins
-                || (is_blind && node.live().blind_writes == BlindWrites::Replace),
+            rules: WriteRules {
+                replace: conflicts == Conflicts::LastWriteWins
+                    || (is_blind && node.live().blind_writes == BlindWrites::Replace),
+                if_unchanged: header.flags.contains(RequestFlags::IF_UNCHANGED)
+                    && verb != Verb::Conditional,
+                expiry: header.resolve_expiry(|| store.engine().wall_micros()),
+            },
             conflicts,
-            if_unchanged: header.flags.contains(RequestFlags::IF_UNCHANGED),
             token: request.token.copied(),
             has_given_token,
             is_retry: is_retry || order == Order::Agreed,
             repetition,
             attempt: store.dots().build_attempt(header.first_attempt),
             ttl: keyspace.settings.ttl,
-            expiry: header.resolve_expiry(|| store.engine().wall_micros()),
             lifetime: header.expiry.filter(|_| is_relative).map(|millis| millis.0),
             has_named_quorum: header.w != Quorum::DEFAULT,
             options: node.build_put_options(header, keyspace.quorum_defaults(), reply.to.arrived),
+            key_hash: request.key_hash,
             hash: key.hash,
             bytes: request.bytes,
         })
@@ -183,12 +185,10 @@ impl<'a> KeyWrite<'a> {
             kind: self.kind(),
             value: (self.verb != Verb::Delete).then_some(&self.value),
             context: self.context.as_ref(),
-            replace: self.replace,
             token: self.token.as_ref(),
             attempt: self.attempt,
             ttl: self.ttl,
-            expiry: self.expiry,
-            if_unchanged: self.if_unchanged,
+            rules: self.rules,
         }
     }
 
@@ -199,12 +199,10 @@ impl<'a> KeyWrite<'a> {
             kind: change.kind,
             value: change.value.map(<[u8]>::to_vec),
             context: self.encoded_context.to_vec(),
-            replace: self.replace,
             token: self.token,
             first_attempt: self.attempt.map(|attempt| attempt.first),
-            expiry: self.expiry,
-            if_unchanged: self.if_unchanged,
             is_last_resort: false,
+            rules: self.rules,
         };
         PutRequest { write, repetition: self.repetition, options: self.options.clone() }
     }
@@ -231,13 +229,13 @@ impl<'a> KeyWrite<'a> {
             token: self.token.unwrap_or_else(|| (random() << 64 | random()).to_le_bytes()),
             repetition: self.repetition,
             first_attempt: self.attempt.map_or(now, |attempt| attempt.first),
-            expiry: self.expiry,
+            rules: self.rules,
             ttl: self.ttl,
             conflicts: self.conflicts,
             max_value_bytes: node.limits().max_value_bytes,
             can_have_imports: node.can_have_imports(),
             surroundings: store.dots().describe_surroundings(keyspace.id, now),
-            plain_rules: is_plain.then_some(PlainRules { if_unchanged: self.if_unchanged }),
+            is_plain,
             terms,
         };
         if must_bind_token {

@@ -4,21 +4,22 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use coronet_lsm::CachedRead;
-use coronet_net::ErrorCode;
-use coronet_ring::ObjectRef;
 use coronet_ring::causality::replacement::Replacement;
-use coronet_ring::causality::update::{AppliedChange, ChangeError};
+use coronet_ring::causality::second_step::FirstStep;
+use coronet_ring::causality::update::{AppliedChange, Change, ChangeError};
 use coronet_ring::leaves::Contribution;
 use coronet_ring::rpc::{AppliedWrite, Note, PutOptions};
+use coronet_ring::{Hlc, ObjectRef};
 
 use super::key_write::KeyWrite;
+use super::plan::Issuing;
 use crate::node::counters::count;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::engine_key::StoredEntry;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::store::{
     BatchOptions, ClientAck, KeyIssuer, KeyUpdate, Logging, ObjectWrite, OpenKeyspace, Store,
-    UncommittedWrite, is_slow_to_update,
+    UncommittedWrite, is_slow_to_update, weigh_object,
 };
 use crate::node::{NodeEnv, Operation, PendingReply};
 
@@ -49,6 +50,14 @@ pub(super) struct LocalWrite<'a, E: NodeEnv> {
     pub write: &'a KeyWrite<'a>,
 }
 
+/// What is left of an [`AppliedChange`] once its context is in the [`Scratch`].
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Applied {
+    pub hlc: Hlc,
+    pub siblings: u16,
+    pub is_retry: bool,
+}
+
 /// Buffers that writes reuse, so that the hot path does not allocate.
 #[derive(Default)]
 pub(super) struct Scratch {
@@ -65,13 +74,13 @@ impl Scratch {
     /// For the coordinator of the write whose context is in the buffer.
     pub(super) fn to_operation(
         &self,
-        applied: &AppliedChange,
+        applied: Applied,
         (object, delta): (Vec<u8>, Option<Vec<u8>>),
         options: &PutOptions,
         rpc_id: u64,
     ) -> Operation {
-        let siblings = u16::try_from(applied.siblings).unwrap_or(u16::MAX);
-        let applied = AppliedWrite::new(object, delta, &self.context, applied.hlc, siblings);
+        let applied =
+            AppliedWrite::new(object, delta, &self.context, applied.hlc, applied.siblings);
         Operation::PutApplied { options: options.clone(), applied, rpc_id }
     }
 
@@ -83,18 +92,26 @@ impl Scratch {
 }
 
 impl<E: NodeEnv> LocalWrite<'_, E> {
+    /// The first of several copies puts a note for its coordinator before the context.
+    #[inline]
     pub(super) fn encode_context(
         &self,
-        note: Option<Note<'_>>,
-        applied: &AppliedChange,
+        (change, applied): (&Change<'_>, &AppliedChange),
+        issuing: Issuing,
         into: &mut Vec<u8>,
-    ) -> Result<(), RequestError> {
+    ) -> Result<Applied, ChangeError> {
         into.clear();
+        if issuing == Issuing::FirstCopy
+            && let Some(step) = FirstStep::describe(change, applied)
+        {
+            Note::after_first_step(step).write(into);
+        }
         let secret = self.store.context().config().context_secret;
-        note.iter().for_each(|note| note.write(into));
         applied
             .write_reply(self.write.hash, secret, into)
-            .map_err(|error| RequestError::new(ErrorCode::InvalidArgument, error.to_string()))
+            .map_err(|_| ChangeError::TooManySiblings)?;
+        let siblings = u16::try_from(applied.siblings).unwrap_or(u16::MAX);
+        Ok(Applied { hlc: applied.hlc, siblings, is_retry: applied.is_retry })
     }
 
     /// Applies a write to the only copy; the reply follows at the commit. Returns false if the key
@@ -104,10 +121,11 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         scratch: &mut Scratch,
         reply: &PendingReply,
     ) -> Result<bool, RequestError> {
-        let Some(applied) = self.apply_to_cached_copy(scratch, |_, _, _| ())? else {
+        let Some(applied) = self.apply_to_cached_copy(scratch, Issuing::OnlyCopy, |_, _, _| ())?
+        else {
             return Ok(false);
         };
-        self.store_only_copy(scratch, &applied?, reply)?;
+        self.store_only_copy(scratch, applied?, reply)?;
         Ok(true)
     }
 
@@ -116,9 +134,10 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
     /// `compare` receives the issuer, the old object and the new one.
     pub(super) fn apply_to_cached_copy(
         &self,
-        Scratch { key, object, stored_sum, .. }: &mut Scratch,
+        Scratch { key, object, context, stored_sum, .. }: &mut Scratch,
+        issuing: Issuing,
         compare: impl FnOnce(&KeyIssuer<'_, E>, &ObjectRef<'_>, &[u8]),
-    ) -> coronet_lsm::Result<Option<Result<AppliedChange, ChangeError>>> {
+    ) -> coronet_lsm::Result<Option<Result<Applied, ChangeError>>> {
         let LocalWrite { keyspace, write, .. } = *self;
         if self.store.is_key_locked(keyspace.id, key) {
             return Ok(None);
@@ -129,13 +148,22 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
                 return Ok(None);
             }
             // `apply` validates the object.
-            let old = stored.map_or(Ok(ObjectRef::default()), ObjectRef::skim)?;
-            *stored_sum =
-                ObjectWrite::replace_decoded(self.store.engine(), key, &[], Some(&old)).stored_sum;
+            let old = match stored {
+                Some(stored) => ObjectRef::skim(stored)?,
+                None => ObjectRef::default(),
+            };
+            *stored_sum = weigh_object(self.store.engine(), write.key_hash, &old);
             let issuer =
                 KeyIssuer { dots: self.store.dots(), keyspace, entry: StoredEntry { key, stored } };
-            let applied = issuer.apply(&write.to_change(), write.repetition, object);
-            applied.inspect(|_| compare(&issuer, &old, object)).map(Some)
+            let change = &write.to_change();
+            // The result is large, so it is encoded where it is.
+            match issuer.apply(change, write.repetition, object) {
+                Ok(ref applied) => {
+                    compare(&issuer, &old, object);
+                    self.encode_context((change, applied), issuing, context).map(Some)
+                }
+                Err(error) => Err(error),
+            }
         })?;
         Ok(match read {
             CachedRead::Done(applied) => applied.transpose(),
@@ -152,11 +180,11 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         can_use_head.then(|| Replacement::of_change(&self.write.to_change()))?
     }
 
-    /// Writes the object in `scratch`, the only copy, and queues the reply for the commit.
+    /// Writes the object in `scratch`, the only copy, and queues the reply with its context for the commit.
     pub(super) fn store_only_copy(
         &self,
         scratch: &mut Scratch,
-        applied: &AppliedChange,
+        applied: Applied,
         reply: &PendingReply,
     ) -> Result<(), RequestError> {
         let hlc = applied.hlc;
@@ -165,7 +193,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         let mut ack = scratch.spare_acks.pop().unwrap_or_else(build);
         ack.reply = reply.clone();
         ack.hlc = hlc;
-        self.encode_context(None, applied, &mut ack.encoded_context)?;
+        std::mem::swap(&mut ack.encoded_context, &mut scratch.context);
         let written = self.store_object(scratch)?;
         let timeout = || reply.to.arrived.after(self.store.context().live().commit_timeout);
         let deadline = reply.deadline.unwrap_or_else(timeout);
@@ -180,6 +208,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         let write = ObjectWrite {
             decoded: object.as_ref(),
             key: &scratch.key,
+            key_hash: self.write.key_hash,
             bytes: &scratch.object,
             stored_sum: scratch.stored_sum,
         };
@@ -231,11 +260,14 @@ impl<E: NodeEnv> QueuedWrite<E> {
         scratch.stored_sum = ObjectWrite::new(store.engine(), engine_key, &[], stored).stored_sum;
         let entry = StoredEntry { key: engine_key, stored };
         let issuer = KeyIssuer { dots: store.dots(), keyspace, entry };
-        let applied = issuer.apply(&write.to_change(), write.repetition, &mut scratch.object)?;
+        let change = &write.to_change();
+        let applied = issuer.apply(change, write.repetition, &mut scratch.object)?;
         scratch.key.clear();
         scratch.key.extend_from_slice(engine_key);
         let local = LocalWrite { store, keyspace: keyspace.as_ref(), write };
-        local.store_only_copy(scratch, &applied, reply)?;
+        let applied =
+            local.encode_context((change, &applied), Issuing::OnlyCopy, &mut scratch.context)?;
+        local.store_only_copy(scratch, applied, reply)?;
         Ok(scratch.object.clone())
     }
 }

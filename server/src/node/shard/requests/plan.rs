@@ -213,8 +213,8 @@ fn count_majority(set: &ReplicaSet) -> usize {
 fn is_blind_overwrite(write: &KeyWrite<'_>) -> bool {
     write.verb == Verb::Put
         && write.context.is_none()
-        && write.replace
-        && !(write.is_retry || write.has_given_token || write.if_unchanged)
+        && write.rules.replace
+        && !(write.is_retry || write.has_given_token || write.rules.if_unchanged)
 }
 
 /// Whether the first replica is to issue a blind write. The write needs a token to fail over, and one
@@ -235,7 +235,7 @@ fn can_order_deletion(write: &KeyWrite<'_>, set: &ReplicaSet) -> bool {
         named => named,
     };
     write.context.is_none()
-        && write.replace
+        && write.rules.replace
         && !seeded(Bug::DeletionPassesConditions)
         // The only replica of a key decides conditions under the lock that a deletion takes, too.
         && !has_single_copy(set)
@@ -303,8 +303,8 @@ fn choose_terms(
     let invalid = |text| Err(RequestError::new(ErrorCode::InvalidArgument, text));
     let spares_unseen = match write.verb {
         Verb::Restore | Verb::Touch => true,
-        Verb::Put => !write.replace,
-        Verb::Delete => !write.replace && write.context.is_some(),
+        Verb::Put => !write.rules.replace,
+        Verb::Delete => !write.rules.replace && write.context.is_some(),
         Verb::Mutate => write.context.is_some(),
         Verb::Conditional if write.options.min_racks > 1 => return Err(refuse_racks()),
         // Only that front end checks the setting and the rights.

@@ -13,18 +13,16 @@ use std::rc::Rc;
 use coronet_ring::PartitionId;
 use coronet_ring::causality::object::count_actors;
 use coronet_ring::causality::retired::MAX_UNWORN_ACTORS;
-use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{ChangeError, WriteKind};
 use coronet_ring::consensus::Action;
-use coronet_ring::rpc::Note;
 use coronet_ring::rpc::operation::Terms;
 
 use self::backlog::{Backlog, limit_waiting_bytes};
 use self::groups::Groups;
 use self::second_pass::ColdWrite;
 use super::key_write::{KeyWrite, Verb};
-use super::local_write::{LocalWrite, QueuedWrite, Scratch};
+use super::local_write::{Applied, LocalWrite, QueuedWrite, Scratch};
 use super::plan::{Issuing, KeyspaceRules, Pass, WriteWay, plan_write};
 use super::replies::Replies;
 use super::router::{KeyTarget, RoutedRequest, Router};
@@ -309,16 +307,17 @@ impl<E: NodeEnv> Writes<E> {
         let (mut base, mut is_base_lasting) = (None, false);
         let mut needs_lookup = false;
         let change = local.write.to_change();
-        let applied = local.apply_to_cached_copy(scratch, |issuer, old, new| {
-            needs_lookup = issuer.needs_lookup(&change);
-            delta = build_delta(kind, issuer.entry.stored, new);
-            // A worn key sheds actors, and a deletion may be that of a typed value.
-            let seen_actors = change.context.map_or(0, |seen| seen.vector().len());
-            let is_plain = change.value.is_some()
-                && count_actors(old.as_bytes()) + seen_actors < MAX_UNWORN_ACTORS;
-            base = (is_fast && is_plain).then(|| old.hash_head());
-            is_base_lasting = is_plain && old.find_lasting_dot().is_some();
-        });
+        let applied =
+            local.apply_to_cached_copy(scratch, Issuing::FirstCopy, |issuer, old, new| {
+                needs_lookup = issuer.needs_lookup(&change);
+                delta = build_delta(kind, issuer.entry.stored, new);
+                // A worn key sheds actors, and a deletion may be that of a typed value.
+                let seen_actors = change.context.map_or(0, |seen| seen.vector().len());
+                let is_plain = change.value.is_some()
+                    && count_actors(old.as_bytes()) + seen_actors < MAX_UNWORN_ACTORS;
+                base = (is_fast && is_plain).then(|| old.hash_head());
+                is_base_lasting = is_plain && old.find_lasting_dot().is_some();
+            });
         let applied = match applied {
             _ if needs_lookup => return Ok(Issued::No),
             Ok(Some(Err(ChangeError::Changed))) if touch::is_touch(&change) => {
@@ -331,15 +330,12 @@ impl<E: NodeEnv> Writes<E> {
             Ok(Some(Err(ChangeError::Stored(_))) | None) | Err(_) => return Ok(Issued::No),
             Ok(Some(applied)) => applied?,
         };
-        let note = FirstStep::describe(&change, &applied).map(Note::after_first_step);
-        local.encode_context(note, &applied, &mut scratch.context)?;
         let Ok(written) = local.store_object(scratch) else {
             return Ok(Issued::No);
         };
-        let hlc = applied.hlc;
-        let siblings = u16::try_from(applied.siblings).unwrap_or(u16::MAX);
+        let Applied { hlc, siblings, is_retry } = applied;
         // An earlier attempt may have ended before its second step.
-        if is_fast && !applied.is_retry && scratch.object.len() <= MAX_RECORD_BYTES {
+        if is_fast && !is_retry && scratch.object.len() <= MAX_RECORD_BYTES {
             let base_sum = is_base_lasting.then_some(scratch.stored_sum.lasting);
             let rpc_id = self.router.start_fast_request(target, |batch| {
                 let object = batch.arena.push(&scratch.object);
@@ -360,7 +356,7 @@ impl<E: NodeEnv> Writes<E> {
         }
         let rpc_id = self.queue_commit(written, target.key.leaf.partition);
         let object = std::mem::take(&mut scratch.object);
-        Ok(Issued::ForCoordinator(scratch.to_operation(&applied, (object, delta), options, rpc_id)))
+        Ok(Issued::ForCoordinator(scratch.to_operation(applied, (object, delta), options, rpc_id)))
     }
 
     /// Returns the id under which the control core learns of the commit.

@@ -51,7 +51,7 @@ pub(super) use reader::{
     to_leaf_mask,
 };
 pub(super) use registers::RegisterId;
-pub(super) use sums::{ObjectWrite, TallyRef};
+pub(super) use sums::{ObjectWrite, TallyRef, weigh_object};
 pub(super) use write::{BatchOptions, UncommittedWrite};
 
 use std::cell::RefCell;

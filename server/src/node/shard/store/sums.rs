@@ -34,6 +34,8 @@ use tallies::SumsId;
 pub(in crate::node::shard) struct ObjectWrite<'a> {
     /// Starts with the partition.
     pub key: &'a [u8],
+    /// Of the key without its partition.
+    pub key_hash: u64,
     /// An empty object deletes the key.
     pub bytes: &'a [u8],
     /// What the replaced object has added to the sums of its leaf.
@@ -61,8 +63,9 @@ impl<'a> ObjectWrite<'a> {
         bytes: &'a [u8],
         stored: Option<&ObjectRef<'_>>,
     ) -> Self {
-        let stored_sum = stored.map(|it| weigh_object(engine, key_hash(to_user_key(key)), it));
-        ObjectWrite { key, bytes, stored_sum: stored_sum.unwrap_or_default(), decoded: None }
+        let key_hash = key_hash(to_user_key(key));
+        let stored_sum = stored.map(|it| weigh_object(engine, key_hash, it)).unwrap_or_default();
+        ObjectWrite { key, key_hash, bytes, stored_sum, decoded: None }
     }
 
     #[inline]
@@ -77,18 +80,18 @@ impl<'a> ObjectWrite<'a> {
         engine: &EngineReader<E>,
         object: &ObjectRef<'_>,
     ) -> SumChange<'a> {
-        let key = to_user_key(self.key);
-        let hash = key_hash(key);
+        debug_assert_eq!(self.key_hash, key_hash(to_user_key(self.key)));
         SumChange {
-            key,
-            leaf: leaf_of(hash),
-            delta: weigh_object(engine, hash, object) - self.stored_sum,
+            key: to_user_key(self.key),
+            leaf: leaf_of(self.key_hash),
+            delta: weigh_object(engine, self.key_hash, object) - self.stored_sum,
         }
     }
 }
 
+/// What an object adds to the sums of its leaf.
 #[inline]
-fn weigh_object<E: NodeEnv>(
+pub(in crate::node::shard) fn weigh_object<E: NodeEnv>(
     engine: &EngineReader<E>,
     hash: u64,
     object: &ObjectRef<'_>,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
+use coronet_ring::causality::rules::WriteRules;
 use coronet_ring::rpc::ClientWrite;
 use coronet_ring::{
     Actor, Epoch, Incarnation, KeyspaceId, NodeId, ObjectRef, Replication, Topology,
@@ -21,7 +22,11 @@ const FIRST_ACTOR: Actor = Actor(77);
 
 /// Returns the actor of the write's dot.
 fn write_key(node: &TestNode, key: &[u8]) -> Actor {
-    let write = ClientWrite { value: Some(vec![1]), replace: true, ..ClientWrite::default() };
+    let write = ClientWrite {
+        value: Some(vec![1]),
+        rules: WriteRules { replace: true, ..WriteRules::default() },
+        ..ClientWrite::default()
+    };
     let request = node.build_request(key, build_apply(write, None));
     let object = expect_object(node.send_shard_request(0, request).remove(0));
     ObjectRef::decode(&object).unwrap().siblings().next().unwrap().dot.actor

@@ -83,9 +83,8 @@ fn has_bytes_and_sums_of_merges() -> bool {
         let token = [step; 16];
         let change = Change {
             value: (rng.below(5) > 0).then_some(&token[..]),
-            replace: rng.below(8) > 0,
             token: (rng.below(2) > 0).then_some(&token),
-            ..Change::default()
+            ..Change::default().with_replace(rng.below(8) > 0)
         };
         let (base, mut object) = (copies[issuer].take(), Vec::new());
         let floor = Dot::new(Actor(issuer as u64 + 1), step.into());
@@ -201,7 +200,7 @@ fn records_of_cold_keys_leave_the_bytes_and_sums_of_merges() {
     let mut copies = vec![None::<Vec<u8>>; 250];
     for step in 1..=1250_u64 {
         let key = (step * 37 % 250) as u8;
-        let change = Change { value: Some(&[key; 1500]), replace: true, ..Change::default() };
+        let change = Change { value: Some(&[key; 1500]), ..Change::default().with_replace(true) };
         let (base, mut object) = (copies[usize::from(key)].take(), Vec::new());
         let floor = Dot::new(Actor(1), step);
         apply(base.as_deref(), &change, floor, Hlc::from_micros(step), &mut object).unwrap();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coronet_ring::causality::object::count_actors;
+use coronet_ring::causality::rules::WriteRules;
 use coronet_ring::causality::update::{self, Change, WriteKind};
 use coronet_ring::data_types::{self, Issuer, Mutation, Surroundings, TypedValue, read_value};
 use coronet_ring::rpc::{AppliedWrite, Call, ClientWrite, Durability, Reply};
@@ -13,12 +14,17 @@ use crate::stepped::support::{TestNode, build_apply, build_config};
 
 fn build_write(kind: WriteKind) -> ClientWrite {
     let value = Some(Mutation::increment(1).encode());
-    ClientWrite { kind, value, replace: true, ..ClientWrite::default() }
+    ClientWrite {
+        kind,
+        value,
+        rules: WriteRules { replace: true, ..WriteRules::default() },
+        ..ClientWrite::default()
+    }
 }
 
 fn build_worn_object(kind: WriteKind, actors: u64) -> Vec<u8> {
     let value = build_write(kind).value;
-    let change = Change { kind, value: value.as_deref(), replace: true, ..Change::default() };
+    let change = Change { kind, value: value.as_deref(), ..Change::default().with_replace(true) };
     // With a partner region, so many actors begin no consolidation.
     let around = Surroundings { has_peers: true, has_partners: true, ..Surroundings::default() };
     let mut stored = None;

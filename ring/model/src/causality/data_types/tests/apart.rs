@@ -142,7 +142,7 @@ fn counters_that_come_and_go_leave_the_deduction_for_an_absent_replica() {
 fn removal_on_a_copy_that_misses_an_extension_outlasts_its_receipt() {
     for removed_at in [1_000, 6_000] {
         let [mut a, mut lagging] = create_peers();
-        let until = |millis| Change { expiry: Some(Expiry(millis)), ..Change::default() };
+        let until = |millis| Change::default().with_expiry(Some(Expiry(millis)));
         a.mutate_with(&Mutation::add_members(["x", "y"]), until(5)).unwrap();
         lagging.merge_copy(&a);
         let context = a.read_context();

@@ -44,7 +44,7 @@ fn receipts_before_the_stable_point_are_evicted_unless_the_value_expires() {
     a.clock.set(now);
     let attempt = Some(Attempt { first: now, now, stable_point: now - 1 });
     let mut expiring = a.clone();
-    let options = Change { attempt, expiry: Some(Expiry(now)), ..Change::default() };
+    let options = Change { attempt, ..Change::default().with_expiry(Some(Expiry(now))) };
     expiring.mutate_with(&Mutation::increment(1), options).unwrap();
     assert!(expiring.copy.unwrap().len() > 2000);
     assert_eq!(
@@ -135,7 +135,7 @@ fn concurrent_types_hide_each_other_without_loss() {
     a.mutate(Mutation::remove_members(["x"])).unwrap();
     a.merge_copy(&c);
     assert_eq!(a.mutate(Mutation::increment(1)), Err(MutationError::WrongType.into()));
-    let last_write_wins = Change { replace: true, ..Change::default() };
+    let last_write_wins = Change::default().with_replace(true);
     assert_eq!(a.mutate_with(&Mutation::increment(1), last_write_wins), Ok(2));
 }
 
@@ -161,7 +161,7 @@ fn mutation_without_effect_neither_hides_a_plain_value_nor_reveals_one() {
 #[test]
 fn chosen_expiry_outlasts_concurrent_mutations_but_not_the_value() {
     let [mut a, mut b] = create_replicas();
-    let expiring = Change { expiry: Some(Expiry(5)), ..Change::default() };
+    let expiring = Change::default().with_expiry(Some(Expiry(5)));
     a.mutate_with(&Mutation::increment(1), expiring).unwrap();
     increment_often(&mut b, 1);
     b.merge_copy(&a);
@@ -223,7 +223,7 @@ fn removal_outlasts_its_own_expiry_and_a_concurrent_plain_write() {
 #[test]
 fn expired_copy_does_not_affect_a_later_value() {
     let [mut a, mut b] = create_replicas();
-    let expiring = Change { expiry: Some(Expiry(5)), ..Change::default() };
+    let expiring = Change::default().with_expiry(Some(Expiry(5)));
     a.mutate_with(&Mutation::increment(10), expiring).unwrap();
     b.clock.set(6_000);
     increment_often(&mut b, 1);

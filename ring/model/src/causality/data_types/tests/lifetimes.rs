@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::*;
 
 fn expire_at(replica: &mut Replica, millis: u64) {
-    let options = Change { expiry: Some(Expiry(millis)), ..Change::default() };
+    let options = Change::default().with_expiry(Some(Expiry(millis)));
     replica.mutate_with(&MutationOp::Touch.into(), options).unwrap();
 }
 

@@ -17,7 +17,7 @@ fn wear_out(replica: &mut Replica, actors: u64, write: impl Fn(&mut Replica)) {
 #[test]
 fn plain_key_of_300_actors_rejects_ghosts_and_retains_concurrent_writes() {
     let [mut a, mut absent, mut cut_off] = create_peers();
-    let put = |value| Change { value: Some(value), replace: true, ..Change::default() };
+    let put = |value| Change { value: Some(value), ..Change::default().with_replace(true) };
     absent.apply_change(put(b"ghost")).unwrap();
     cut_off.apply_change(put(b"concurrent")).unwrap();
     a.merge_copy(&absent);

@@ -32,8 +32,9 @@ pub fn can_apply_together(change: &Change<'_>) -> bool {
 }
 
 fn decode_member(change: &Change<'_>) -> Option<Mutation> {
-    let is_simple =
-        change.kind == WriteKind::Mutation && change.expiry.is_none() && !change.if_unchanged;
+    let is_simple = change.kind == WriteKind::Mutation
+        && change.rules.expiry.is_none()
+        && !change.rules.if_unchanged;
     let mutation = Mutation::decode(change.value.filter(|_| is_simple)?).ok()?;
     let can_join = mutation.op != MutationOp::Touch && change.context.is_none();
     (can_join || mutation.is_removal()).then_some(mutation)

@@ -7,11 +7,13 @@ use coronet_ring::causality::replacement::Base;
 use coronet_ring::leaves::Contribution;
 use coronet_ring::rpc::Durability;
 use coronet_ring::rpc::register::RegisterRef;
-use coronet_ring::{MergeOutcome, ObjectRef};
+use coronet_ring::{MergeOutcome, ObjectRef, key_hash};
 
 use crate::node::NodeEnv;
+use crate::node::shard::engine_key::to_user_key;
 use crate::node::shard::store::{
     BatchOptions, ObjectWrite, OpenKeyspace, RegisterId, Store, UncommittedWrite, is_worn,
+    weigh_object,
 };
 
 /// The object of a record or a commit that has passed its checks.
@@ -38,6 +40,7 @@ impl<E: NodeEnv> IncomingCopy<'_, E> {
         {
             return None;
         }
+        let key_hash = key_hash(to_user_key(key));
         // The state of a typed value has earlier mutations too, so only the change of its size counts.
         let mut old_state_bytes = 0;
         let read = keyspace.tree.get_latest_cached(key, |stored| {
@@ -52,9 +55,7 @@ impl<E: NodeEnv> IncomingCopy<'_, E> {
                 old_state_bytes = state.map_or(0, |old| old.value.len());
             }
             store.dots().compare_own_dots(keyspace, key, own.as_ref(), &object);
-            let weigh = || {
-                ObjectWrite::replace_decoded(store.engine(), key, bytes, own.as_ref()).stored_sum
-            };
+            let weigh = || weigh_object(store.engine(), key_hash, &own.unwrap_or_default());
             let sent = base.and_then(|base| base.sum).map(to_contribution);
             debug_assert!(sent.is_none_or(|sent| sent == weigh()));
             Some(sent.unwrap_or_else(weigh))
@@ -66,7 +67,7 @@ impl<E: NodeEnv> IncomingCopy<'_, E> {
         store.dots().observe_timestamp(sibling.hlc);
         let logging = store.choose_logging(keyspace, key, sibling.hlc);
         let options = BatchOptions { logging, hint_for: None, durability, register };
-        let write = ObjectWrite { key, bytes, stored_sum, decoded: Some(&object) };
+        let write = ObjectWrite { key, key_hash, bytes, stored_sum, decoded: Some(&object) };
         let written = store.write_object(keyspace, write, options).ok()?;
         keyspace.client_data.record_write(key, sibling.value.len().abs_diff(old_state_bytes));
         Some(written)

@@ -1,4 +1,5 @@
 use coronet_ring::causality::repetition::Repetition;
+use coronet_ring::causality::rules::WriteRules;
 use coronet_ring::quorum::Peer;
 use coronet_ring::rpc::Durability;
 use coronet_ring::{CausalContext, Conflicts, NodeId};
@@ -38,19 +39,18 @@ fn plan(change: impl FnOnce(&mut Case)) -> Result<WriteWay, ErrorCode> {
         value: Mutation::increment(1).encode().into(),
         encoded_context: Vec::new().into(),
         context: None,
-        replace: true,
+        rules: WriteRules { replace: true, ..WriteRules::default() },
         conflicts: Conflicts::Siblings,
-        if_unchanged: false,
         token: Some([1; 16]),
         has_given_token: false,
         is_retry: false,
         repetition: None,
         attempt: None,
         ttl: None,
-        expiry: None,
         lifetime: None,
         has_named_quorum: false,
         options,
+        key_hash: 0,
         hash: 0,
         bytes: 100,
     };
@@ -102,7 +102,7 @@ fn large_or_contended_write_waits_once_and_then_goes_to_the_first_replica() {
         })
     };
     assert_eq!(plan(|it| it.is_contended = true), backlog(true));
-    assert_eq!(plan(|it| (it.is_contended, it.write.replace) = (true, false)), ISSUER);
+    assert_eq!(plan(|it| (it.is_contended, it.write.rules.replace) = (true, false)), ISSUER);
     assert_eq!(large(|_| ()), backlog(true));
     assert_eq!(large(|it| it.keyspace.can_combine_writes = false), backlog(false));
     assert_eq!(large(|it| it.keyspace.needs_round = true), backlog(false));
@@ -167,7 +167,7 @@ fn ordered_write_retains_what_it_replaces_and_its_quorum() {
     };
     let (blind, _) = to_round(ordered(|_| ()));
     assert!(!blind.spares_unseen && blind.is_dated && blind.can_share);
-    assert!(to_round(ordered(|it| it.write.replace = false)).0.spares_unseen);
+    assert!(to_round(ordered(|it| it.write.rules.replace = false)).0.spares_unseen);
     let (all, _) = to_round(ordered(|it| it.write.options.quorum = QuorumSize::All));
     assert_eq!((all.min_acks, all.can_share), (3, false));
     assert_eq!(

@@ -11,10 +11,9 @@ use std::time::Duration;
 
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
-use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::Change;
 use coronet_ring::data_types::{AppliedGroup, Mutation, can_apply_together};
-use coronet_ring::rpc::{Note, PutOptions};
+use coronet_ring::rpc::PutOptions;
 use coronet_ring::{Hlc, KeyspaceId};
 use futures_util::future::{maybe_done, select};
 
@@ -262,22 +261,24 @@ impl<E: NodeEnv> Writes<E> {
         let attempt = attempts.min_by_key(|attempt| attempt.first);
         let removal =
             Change { attempt, token: None, value: Some(&group.removal), ..write.to_change() };
-        let note = FirstStep::describe(&removal, &group.last).map(Note::after_first_step);
+        let applied =
+            local.encode_context((&removal, &group.last), issuing, &mut scratch.context).ok()?;
         let (task, reply) = self.connections.tasks().open(&last.reply);
-        let started = match issuing {
-            Issuing::OnlyCopy => local.store_only_copy(scratch, &group.last, &reply),
-            _ => local.encode_context(note, &group.last, &mut scratch.context).and_then(|()| {
-                let rpc_id =
-                    self.queue_commit(local.store_object(scratch)?, to_partition(entry.key));
-                let delta = build_delta(write.kind(), entry.stored, &scratch.object);
-                let object = scratch.object.clone();
-                let operation =
-                    scratch.to_operation(&group.last, (object, delta), &write.options, rpc_id);
-                self.coordinate_member(last, reply.clone(), entry.key, operation);
-                Ok(())
-            }),
+        let is_started = match issuing {
+            Issuing::OnlyCopy => local.store_only_copy(scratch, applied, &reply).is_ok(),
+            _ => local
+                .store_object(scratch)
+                .map(|written| {
+                    let rpc_id = self.queue_commit(written, to_partition(entry.key));
+                    let delta = build_delta(write.kind(), entry.stored, &scratch.object);
+                    let object = scratch.object.clone();
+                    let operation =
+                        scratch.to_operation(applied, (object, delta), &write.options, rpc_id);
+                    self.coordinate_member(last, reply.clone(), entry.key, operation);
+                })
+                .is_ok(),
         };
-        if started.is_err() {
+        if !is_started {
             self.connections.tasks().cancel(task);
             return None;
         }

@@ -173,12 +173,10 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
             kind: write.kind,
             value: write.value.as_deref(),
             context,
-            replace: write.replace,
             token: write.token.as_ref(),
             attempt: self.dots.build_attempt(write.first_attempt),
             ttl: self.keyspace.settings.ttl,
-            expiry: write.expiry,
-            if_unchanged: write.if_unchanged,
+            rules: write.rules,
         }
     }
 

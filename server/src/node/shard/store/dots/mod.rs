@@ -156,10 +156,8 @@ impl<E: NodeEnv> Dots<E> {
             WriteClass::Plain | WriteClass::Restore => change,
             // A single copy needs no reservation.
             WriteClass::Touch => {
-                adapted = Change {
-                    if_unchanged: change.if_unchanged && self.context.has_peers(),
-                    ..*change
-                };
+                adapted =
+                    change.with_if_unchanged(change.rules.if_unchanged && self.context.has_peers());
                 &adapted
             }
             WriteClass::Typed => {
