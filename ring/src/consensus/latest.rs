@@ -73,7 +73,7 @@ impl<'a> Latest<'a> {
             self.fill()?;
         }
         let Some(write) = &operation.write else {
-            let found = self.find_object().filter(|_| !operation.is_sweep).map(<[u8]>::to_vec);
+            let found = self.find_object().filter(|_| !operation.is_sweep()).map(<[u8]>::to_vec);
             let tested_at = stamp.clock.wall_micros / 1000;
             return Ok(Decision::without_change(Ok(Verdict { written: None, found, tested_at })));
         };

@@ -14,6 +14,8 @@
 //! its ballot buries a proposal that it has not seen. The only replica of a key takes all steps of a
 //! write at once, under the lock of the key (`LoneRound`), so no plain write comes in between.
 //!
+//! A read that has not asked for a round only *looks*: equal copies in the promises of any majority end it.
+//!
 //! The operations that wait for a key share one round (`task`). It decides them in turn (`sequence`),
 //! each with its own dot, token and verdict, and stores the last object. Mutations in a row share their work (`group`).
 //!
@@ -69,4 +71,5 @@ pub use script::{
     Interpreter, ScriptAccess, ScriptCall, ScriptForm, ScriptInput, ScriptResult, ScriptRunner,
 };
 pub use sequence::Decisions;
+pub use survey::can_answer_read;
 pub use task::Fate;

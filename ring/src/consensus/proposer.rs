@@ -264,7 +264,7 @@ impl Proposer {
                 let can_bypass = !is_busy
                     && !world.ballots.is_congested(world.now)
                     && self.failures == 0
-                    && !self.task.operation.is_sweep
+                    && !self.task.operation.is_sweep()
                     && !self.task.terms().needs_spread();
                 self.choose_leader(can_bypass, world, effects);
             }

@@ -376,6 +376,16 @@ impl Round {
             self.votes.retain_alike(|it, model| it.copy == model.copy);
         }
         let Some(survey) = Survey::new(&self.votes) else { return Ok(Progress::Waiting) };
+        let is_own = self.register.key == task.key && !task.is_settling;
+        if is_own
+            && task.has_only_looks()
+            && let Some(copy) = survey.find_agreed_copy()
+        {
+            let stamp = self.build_stamp(&survey, world);
+            return Ok(Progress::Decided(
+                task.decide(Some(copy), stamp, &mut self.register)?.results,
+            ));
+        }
         let is_settled = survey.is_settled();
         if !is_settled && survey.latest().key != self.register.key {
             return Ok(Progress::Next(Some(survey.latest().key.clone())));
@@ -384,19 +394,11 @@ impl Round {
         if survey.has_outdated_proposal(self.cycle) && !survey.is_complete() {
             return Ok(if can_become_complete { Progress::Waiting } else { Progress::Failed });
         }
-        let is_own = self.register.key == task.key && !task.is_settling;
         let (current, cycle) = survey.find_current(self.cycle)?;
         self.register.refusals.clone_from(&survey.latest().refusals);
-        let reading = world.ballots.clock.map(|clock| clock.read(world.now)).unwrap_or_default();
         let interpreter = world.ballots.interpreter.clone();
         let runner = interpreter.as_deref().map(Interpreter::start_round);
-        let stamp = Stamp {
-            last_dot: Dot::new(world.ballots.actor, self.register.ballot - 1),
-            clock: TokenClock::new(survey.wall_micros(), reading, survey.is_time_unsteady()),
-            stable_point: survey.stable_point(),
-            must_reserve: !self.is_alone(),
-            runner: runner.as_deref(),
-        };
+        let stamp = Stamp { runner: runner.as_deref(), ..self.build_stamp(&survey, world) };
         let mut changed = None;
         self.holders = None;
         self.result = Progress::Next(None);
@@ -428,7 +430,7 @@ impl Round {
             let is_holder = |vote: &Vote| vote.promise().is_some_and(|it| it.copy == current);
             self.holders = (is_spread && has_write).then(|| self.votes.summarize_where(is_holder));
             let is_read_only =
-                !task.operation.is_sweep && self.register.refusals == survey.latest().refusals;
+                !task.operation.is_sweep() && self.register.refusals == survey.latest().refusals;
             if is_read_only && is_spread && survey.is_complete() {
                 return Ok(std::mem::replace(&mut self.result, Progress::Waiting));
             }
@@ -449,6 +451,18 @@ impl Round {
                 Ok(Progress::Waiting)
             }
             object => Ok(self.commit(object, effects)),
+        }
+    }
+
+    /// Without a runner of scripts.
+    fn build_stamp(&self, survey: &Survey<'_>, world: &World<'_>) -> Stamp<'static> {
+        let reading = world.ballots.clock.map(|clock| clock.read(world.now)).unwrap_or_default();
+        Stamp {
+            last_dot: Dot::new(world.ballots.actor, self.register.ballot - 1),
+            clock: TokenClock::new(survey.wall_micros(), reading, survey.is_time_unsteady()),
+            stable_point: survey.stable_point(),
+            must_reserve: !self.is_alone(),
+            runner: None,
         }
     }
 

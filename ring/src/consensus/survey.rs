@@ -75,6 +75,13 @@ impl<'a> Survey<'a> {
             .has_majority(|vote| vote.promise().is_some_and(|it| it.copy.as_deref() == object))
     }
 
+    /// The copy that a majority has, if it [answers a read](can_answer_read).
+    pub(super) fn find_agreed_copy(&self) -> Option<&'a [u8]> {
+        let now = self.wall_micros() / 1000;
+        let mut copies = self.promises().filter_map(|promise| promise.copy.as_deref());
+        copies.find(|copy| self.is_on_majority(Some(copy)) && can_answer_read(Some(copy), now))
+    }
+
     /// Whether the latest proposal may have become a ghost. It is then dropped, which takes the
     /// copies of all replicas: one of them may have committed it.
     pub(super) fn has_outdated_proposal(&self, now: Cycle) -> bool {
@@ -103,4 +110,15 @@ impl<'a> Survey<'a> {
     pub(super) fn stable_point(&self) -> Hlc {
         self.promises().map(|promise| promise.stable_point).max().unwrap_or_default()
     }
+}
+
+/// Whether an ordered read may return a copy that a majority has, without finishing or burying a proposal.
+///
+/// Copies hold only chosen objects, and whatever a client has been told is on a majority. But an
+/// extension may be on its way to a value that has expired, and the engine hides an expired object.
+/// `now`: milliseconds since the Unix epoch.
+#[inline]
+pub fn can_answer_read(copy: Option<&[u8]>, now: u64) -> bool {
+    let is_live = |object: ObjectRef<'_>| object.siblings().all(|it| !it.expiry.has_passed(now));
+    copy.map_or(seeded(Bug::ReadEndsValue), |copy| ObjectRef::skim(copy).is_ok_and(is_live))
 }

@@ -8,7 +8,7 @@ use super::action::Stamp;
 use super::sequence::{Decisions, MAX_ROUND_BYTES, decide_in_turn};
 use super::{Action, Condition, ConditionalWrite};
 use crate::quorum::AckSummary;
-use crate::rpc::operation::{Operation, Results, Terms, Verdict, Write};
+use crate::rpc::operation::{Operation, Purpose, Results, Terms, Verdict, Write};
 use crate::rpc::register::{Ballot, Register};
 use crate::rpc::{CoordinationError, ReplicaError};
 use crate::{Actor, ObjectError, ObjectRef};
@@ -133,6 +133,10 @@ impl Task {
                     && matches!(request.action, Action::Put(_) | Action::Mutate(_))
                     && !write.terms.needs_spread()
             })
+    }
+
+    pub(super) fn has_only_looks(&self) -> bool {
+        self.list_operations().all(|it| it.purpose == Purpose::Look && it.write.is_none())
     }
 
     /// Whether all are plain writes of a linearizable keyspace.

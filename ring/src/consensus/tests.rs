@@ -13,12 +13,12 @@ use crate::causality::update::apply;
 use crate::coordinate::Effect;
 use crate::coordinate::outcome::RequestOutcome;
 use crate::quorum::{Peer, ReplicaSet};
-use crate::rpc::operation::{Operation, Terms, Verdict, Write};
+use crate::rpc::operation::{Operation, Purpose, Terms, Verdict, Write};
 use crate::rpc::register::{Content, Register};
 use crate::rpc::step::{Extent, Promise, Step, Wish};
 use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
 use crate::test_objects::{build_put, create_object};
-use crate::{Actor, Cycle, Dot, Hlc, NodeId};
+use crate::{Actor, Cycle, Dot, Expiry, Hlc, NodeId};
 
 const BUSY: Effect =
     Effect::Reply(RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy)));
@@ -100,6 +100,42 @@ fn promise(proposal: Option<u64>) -> Option<Reply> {
 #[test]
 fn read_of_all_replicas_takes_one_round_trip() {
     assert_eq!(list_steps(&[0, 1, 2].map(|from| (from, promise(None)))), ["", "", "reply"]);
+}
+
+/// What a read does after the promises of two replicas with these copies, while the third is silent.
+fn read_two_copies(purpose: Purpose, copies: [Option<&[u8]>; 2]) -> &'static str {
+    with_proposer(|_, world| {
+        let operation = Operation { purpose, ..Operation::default() };
+        let mut proposer = Proposer::new(b"key".to_vec(), operation, true, 1_000_000);
+        proposer.take_turn(world, &mut Vec::new());
+        let mut effects = Vec::new();
+        for (from, copy) in (0..).zip(copies) {
+            let copy = copy.map(<[u8]>::to_vec);
+            let promise = Promise { copy, wall_micros: 5000, ..Promise::default() };
+            proposer.on_response(NodeId(from), Some(Reply::Promise(promise)), world, &mut effects);
+        }
+        tick_until_effect(&mut proposer, world, &mut effects);
+        match &effects[0] {
+            Effect::Send { request, .. } => to_step(request).name(),
+            Effect::Reply(RequestOutcome::Decided { verdict, .. }) => {
+                assert_eq!((verdict.found.as_deref(), world.now), (copies[0], 0));
+                "reply"
+            }
+            other => panic!("{other:?}"),
+        }
+    })
+}
+
+#[test]
+fn only_a_look_at_equal_live_copies_stores_nothing_without_the_third_replica() {
+    let [live, expired] =
+        [6, 4].map(|millis| create_object(&build_put(b"v").with_expiry(Some(Expiry(millis)))));
+    let (live, expired) = (Some(&live[..]), Some(&expired[..]));
+    assert_eq!(read_two_copies(Purpose::Look, [live, live]), "reply");
+    assert_eq!(read_two_copies(Purpose::Decision, [live, live]), "commit");
+    for copies in [[live, None], [None, live], [expired, expired], [None, None]] {
+        assert_eq!(read_two_copies(Purpose::Look, copies), "commit");
+    }
 }
 
 #[test]

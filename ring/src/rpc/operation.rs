@@ -19,9 +19,20 @@ use crate::{Actor, CausalContext, Conflicts, Expiry, Hlc, Token};
 pub struct Operation {
     /// N of the keyspace.
     pub n: u8,
-    /// The sender has an open proposal, which the round must finish or bury.
-    pub is_sweep: bool,
+    pub purpose: Purpose,
     pub write: Option<Write>,
+}
+
+/// What an operation needs of the proposals that earlier rounds have left.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// Each has taken effect before the operation, or never will.
+    #[default]
+    Decision = 0,
+    /// The sender has an open proposal, which the round must finish or bury.
+    Sweep = 1,
+    /// A read that a write in doubt may still follow. Equal copies of a majority answer it.
+    Look = 2,
 }
 
 /// A client's write, with the settings of its keyspace.
@@ -98,14 +109,20 @@ impl Operation {
     }
 
     pub fn encode(&self, into: &mut Vec<u8>) {
-        into.extend([self.n, self.is_sweep.into()]);
+        into.extend([self.n, self.purpose as u8]);
         self.write.iter().for_each(|write| write.encode(into));
     }
 
     pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let [n, is_sweep] = reader.array()?;
+        let [n, purpose] = reader.array()?;
+        let purpose =
+            *[Purpose::Decision, Purpose::Sweep, Purpose::Look].get(usize::from(purpose))?;
         let write = if reader.is_empty() { None } else { Some(Write::read(reader)?) };
-        Some(Operation { n, is_sweep: is_sweep != 0, write })
+        Some(Operation { n, purpose, write })
+    }
+
+    pub fn is_sweep(&self) -> bool {
+        self.purpose == Purpose::Sweep
     }
 
     pub(crate) fn terms(&self) -> Terms {
@@ -113,7 +130,7 @@ impl Operation {
     }
 
     pub(crate) fn can_share(&self) -> bool {
-        !self.is_sweep && (self.write.is_none() || self.terms().can_share)
+        !self.is_sweep() && (self.write.is_none() || self.terms().can_share)
     }
 }
 

@@ -19,7 +19,7 @@ use coronet_ring::rpc::inventory::{
     GarbagePlaces, InventoryRequest, KeyspaceTotal, Totals, TotalsRequest,
 };
 use coronet_ring::rpc::listing::{Chunk, ChunkLimit, KeySummary, PartitionKeys};
-use coronet_ring::rpc::operation::{Operation, Terms, Verdict, Write};
+use coronet_ring::rpc::operation::{Operation, Purpose, Terms, Verdict, Write};
 use coronet_ring::rpc::register::{Content, Register};
 use coronet_ring::rpc::repair_log::LogPosition;
 use coronet_ring::rpc::step::{
@@ -121,9 +121,9 @@ fn build_context() -> CausalContext {
 }
 
 fn list_operations() -> [(&'static str, Operation); 4] {
-    let build = |is_sweep, write| {
+    let build = |purpose, write| {
         let mut operation = Operation::default();
-        (operation.n, operation.is_sweep, operation.write) = (3, is_sweep, write);
+        (operation.n, operation.purpose, operation.write) = (3, purpose, write);
         operation
     };
     let body = ConditionalWrite::new(Condition::Equal(b"old"), Action::Put(b"new")).encode();
@@ -138,10 +138,10 @@ fn list_operations() -> [(&'static str, Operation); 4] {
     (plain.can_have_imports, plain.surroundings.has_stale_nodes) = (false, true);
     (plain.is_plain, plain.rules.if_unchanged) = (true, true);
     [
-        ("read", build(false, None)),
-        ("sweep", build(true, None)),
-        ("write", build(false, Some(write))),
-        ("plain_mutation", build(false, Some(plain))),
+        ("read", build(Purpose::Decision, None)),
+        ("sweep", build(Purpose::Sweep, None)),
+        ("write", build(Purpose::Decision, Some(write))),
+        ("plain_mutation", build(Purpose::Decision, Some(plain))),
     ]
 }
 

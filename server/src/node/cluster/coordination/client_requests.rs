@@ -11,6 +11,7 @@ use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
+use coronet_ring::rpc::operation::Purpose;
 use coronet_ring::rpc::{CallKind, CoordinationError, ReplicaError, Reply};
 use coronet_ring::{Micros, Replication, rpc};
 
@@ -57,7 +58,7 @@ impl CoordinatedRequest {
 
     fn into_round(self) -> ConsensusRequest {
         let CoordinatedRequest { reply_to, keyspace, n, leaf, key, .. } = self;
-        let operation = rpc::operation::Operation { n, ..Default::default() };
+        let operation = rpc::operation::Operation { n, purpose: Purpose::Look, write: None };
         let deadline = self.operation.deadline();
         ConsensusRequest { client: Some(reply_to), keyspace, leaf, key, deadline, operation }
     }
@@ -97,7 +98,7 @@ impl<E: NodeEnv> Coordination<E> {
         if let Some(forwarder) = forwarder {
             let replication = Replication::new(keyspace, operation.n);
             let is_inquiry = operation.write.is_none()
-                && !operation.is_sweep
+                && !operation.is_sweep()
                 && self.replica_sets.is_write_target(forwarder.node, leaf, replication);
             if is_inquiry {
                 self.turns.add_inquiry(id);

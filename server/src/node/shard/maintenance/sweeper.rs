@@ -7,7 +7,7 @@ use std::time::Duration;
 use coronet_lsm::env::TaskClass;
 use coronet_ring::Subpartition;
 use coronet_ring::rpc::ReplicaError;
-use coronet_ring::rpc::operation::Operation;
+use coronet_ring::rpc::operation::{Operation, Purpose};
 
 use crate::node::message::ConsensusRequest;
 use crate::node::shard::context::{Context, DEFAULT_REQUEST_TIMEOUT};
@@ -81,7 +81,7 @@ impl<E: NodeEnv> Sweeper<E> {
         {
             return registers.delete(id);
         }
-        let operation = Operation { n: keyspace.n, is_sweep: true, ..Operation::default() };
+        let operation = Operation { n: keyspace.n, purpose: Purpose::Sweep, write: None };
         self.context.send_consensus_request(ConsensusRequest {
             client: None,
             keyspace: keyspace.id,

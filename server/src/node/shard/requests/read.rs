@@ -1,11 +1,7 @@
 //! GET. A value in memory goes from the engine's bytes to the reply without an intermediate copy.
 //!
-//! For an ordered read, copies hold only chosen objects, and whatever a client has been told is on a
-//! majority. So equal copies of a majority are the current object, and need no round.
-//!
-//! But only a round ends a value: an extension may be on its way to the copies. The engine hides an
-//! expired object, so a read that finds no copy is a round, too. The only replica of a key instead
-//! looks for an extension that waits for its commit.
+//! Equal copies of a majority answer an ordered read, if they pass [`can_answer_read`]. Otherwise it is
+//! a round. The only replica of a key instead looks for an extension that waits for its commit.
 
 mod shared;
 
@@ -16,8 +12,8 @@ use coronet_lsm::CachedRead;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::Status;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::ObjectRef;
 use coronet_ring::causality::object::hash_head;
+use coronet_ring::consensus::can_answer_read;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::quorum::{QuorumMode, QuorumSize, ReplicaSet};
 use futures_util::future::{Either, select};
@@ -257,7 +253,8 @@ impl<E: NodeEnv> Reads<E> {
             return Ok(());
         }
         // Unless the others can confirm the copy from memory, all read their disks at once.
-        let is_healthy = replicas.moving.is_empty() && replicas.replicas.iter().all(|it| it.alive);
+        let is_healthy = replicas.moving.is_empty()
+            && (reply.to.route.is_linearizable() || replicas.replicas.iter().all(|it| it.alive));
         if is_fast && is_healthy && keyspace.is_likely_confirmed(&self.engine_key.borrow()) {
             self.start_disk_read(DiskRead {
                 reads: Rc::clone(self),
@@ -289,7 +286,7 @@ impl<E: NodeEnv> Reads<E> {
         };
         let is_ordered = target.reply.to.route.is_linearizable();
         let tested_at = is_ordered.then(|| self.store.engine().wall_micros() / 1000);
-        if is_large || tested_at.is_some_and(|now| can_have_expired(copy, now)) {
+        if is_large || tested_at.is_some_and(|now| !can_answer_read(copy, now)) {
             return false;
         }
         self.router.start_fast_request(target, |batch| {
@@ -415,11 +412,6 @@ impl<E: NodeEnv> Reads<E> {
             }
         });
     }
-}
-
-fn can_have_expired(copy: Option<&[u8]>, now: u64) -> bool {
-    let is_live = |object: ObjectRef<'_>| object.siblings().all(|it| !it.expiry.has_passed(now));
-    copy.map_or(!seeded(Bug::ReadEndsValue), |copy| !ObjectRef::skim(copy).is_ok_and(is_live))
 }
 
 /// An explanation shows the steps of its own read.

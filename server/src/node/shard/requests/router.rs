@@ -5,7 +5,7 @@ use std::rc::Rc;
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_ring::quorum::ReplicaSet;
-use coronet_ring::rpc::operation;
+use coronet_ring::rpc::operation::{self, Purpose};
 use coronet_ring::{Conflicts, Micros, PartitionId, Subpartition};
 
 use super::plan::{Replicas, Role};
@@ -15,6 +15,7 @@ use crate::node::message::{
     Operation, ReplyDetail,
 };
 use crate::node::overload::transit;
+use crate::node::request::Order;
 use crate::node::shard::connections::{Connections, MIN_LARGE_BYTES};
 use crate::node::shard::context::Context;
 use crate::node::shard::error::RequestError;
@@ -227,13 +228,15 @@ impl<E: NodeEnv> Router<E> {
         if client.reply.is_forwarded {
             self.connections.finish_forwarded();
         }
+        let is_look = write.is_none() && client.reply.to.route.order != Order::Requested;
+        let purpose = if is_look { Purpose::Look } else { Purpose::Decision };
         self.context.send_consensus_request(ConsensusRequest {
             client: Some(Box::new(client)),
             keyspace: keyspace.id,
             leaf: key.leaf,
             key: key.key.to_vec(),
             deadline,
-            operation: operation::Operation { n: keyspace.n, write, ..Default::default() },
+            operation: operation::Operation { n: keyspace.n, purpose, write },
         });
     }
 

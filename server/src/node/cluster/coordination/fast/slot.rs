@@ -66,22 +66,24 @@ impl Slot {
     pub(super) fn send_records(&mut self, sets: &ReplicaSets, lanes: &mut Lanes) -> bool {
         let ReplicaSet { replicas, moving, .. } = &*self.replicas;
         let is_healthy = replicas.first().is_some_and(|first| first.node == sets.me())
-            && replicas.iter().all(|peer| peer.alive)
             && (moving.is_empty() || seeded(Bug::FastWriteIgnoresMove));
         let operation = &self.ticket.request().operation;
-        let n = replicas.len();
+        let (n, alive) = (replicas.len(), self.count_alive());
         let counts = match operation {
+            // Any other read would also ask the fallbacks of the unreachable replicas.
+            FastOperation::Get(get) if alive < n && get.tested_at.is_none() => None,
             FastOperation::Get(get) => get.request.quorum.count_awaited(n, n).map(|r| (r, r - 1)),
             FastOperation::Put(put) => put.options.quorum.count_awaited(n, n).map(|w| (n, w)),
         };
-        let Some((asked, missing @ 1..)) = counts.filter(|_| is_healthy) else { return false };
+        let counts = counts.filter(|(asked, _)| is_healthy && *asked <= alive);
+        let Some((asked, missing @ 1..)) = counts else { return false };
         self.missing = missing as u8; // at most 16
         let deadline = to_nanos(operation.deadline());
         let timeout_us = compute_timeout_micros(deadline, self.sent_at);
         let mut record = build_record(&self.ticket, self.topology, timeout_us);
         let own_id = record.rpc_id;
         record.sum = if let FastOperation::Put(put) = operation { put.base_sum } else { None };
-        let last = asked - 1 + choose_equal(&replicas[asked - 1..], sets, lanes);
+        let last = asked - 1 + choose_equal(&replicas[asked - 1..alive], sets, lanes);
         for position in (1..asked).map(|at| if at + 1 == asked { last } else { at }) {
             let peer = &replicas[position];
             record.rpc_id = own_id + position as u64;
@@ -94,6 +96,12 @@ impl Slot {
             self.asked |= 1 << position;
         }
         true
+    }
+
+    /// The unreachable replicas are the last ones.
+    #[inline]
+    fn count_alive(&self) -> usize {
+        self.replicas.replicas.iter().take_while(|peer| peer.alive).count()
     }
 
     /// Counts a response that agrees with the own copy. False for any other, which the caller
@@ -187,7 +195,7 @@ impl Slot {
     pub(super) fn skip_hedge(&mut self, now: Micros, has_budget: bool) -> bool {
         let FastOperation::Get(get) = &self.ticket.request().operation else { return false };
         self.due = get.request.failover_at.min(get.request.deadline);
-        let has_unasked = (self.asked.count_ones() as usize) < self.replicas.replicas.len();
+        let has_unasked = (self.asked.count_ones() as usize) < self.count_alive();
         now < self.due && !(has_budget && has_unasked)
     }
 
