@@ -83,6 +83,7 @@ fn read_u16_bytes<'a>(
 
 /// Appends a u16 length and the bytes that `write` appends. Truncates them to 65,535, which no
 /// field within its limits exceeds.
+#[inline(always)]
 fn write_u16_bytes(body: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let at = body.len();
     body.extend_from_slice(&[0; 2]);

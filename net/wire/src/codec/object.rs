@@ -85,7 +85,7 @@ impl<'a> GetReplyWriter<'a> {
 
     /// # Panics
     /// After 65,535 siblings, or if a value exceeds 4 GiB. Stored objects are far smaller.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, sibling: ReplySibling<'_>) {
         let len = sibling.value.len();
         assert!(

@@ -57,6 +57,7 @@ impl Topology {
         self.stale.get(&node).copied()
     }
 
+    #[inline]
     pub fn is_stale(&self, node: NodeId) -> bool {
         self.stale.contains_key(&node)
     }

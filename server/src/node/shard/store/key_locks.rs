@@ -111,10 +111,14 @@ impl<E: NodeEnv> KeyLocks<E> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn is_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
-        let queues = self.queues.borrow();
-        !queues.is_empty() && queues.contains_key(&(keyspace, key.to_vec()))
+        !self.queues.borrow().is_empty() && self.has_queue(keyspace, key)
+    }
+
+    #[inline(never)]
+    fn has_queue(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
+        self.queues.borrow().contains_key(&(keyspace, key.to_vec()))
     }
 
     /// Waits for the updates of a partition that are queued now.

@@ -273,7 +273,7 @@ impl<E: NodeEnv> Keyspaces<E> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, id: KeyspaceId) -> Option<Rc<OpenKeyspace<E>>> {
         match id {
             KeyspaceId::DEFAULT => Some(Rc::clone(&self.default.borrow())),
