@@ -10,4 +10,5 @@ mod placement;
 mod records;
 mod rng;
 mod round_heads;
+mod terms_model;
 mod topology_log;
