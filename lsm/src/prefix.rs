@@ -80,6 +80,7 @@ impl InfixLearner {
         KeyAbbreviator { infix: self.shared.as_deref().unwrap_or_default().into() }
     }
 
+    #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.shared.as_ref().map_or(0, Vec::capacity)
     }

@@ -255,6 +255,7 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Updates the engine's sum of active memtables.
+    #[inline(always)]
     pub fn report_active_bytes(&self) {
         let bytes = self.memtables.borrow().active_bytes();
         self.engine.replace_active_bytes(self.reported_bytes.get(), bytes);

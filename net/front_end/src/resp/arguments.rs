@@ -27,6 +27,7 @@ impl<'a> Arguments<'a> {
         self.ranges.get(index).and_then(|range| self.input.get(range.clone())).unwrap_or_default()
     }
 
+    #[inline(always)]
     pub(super) fn is_command(&self, name: &str) -> bool {
         self.get(0).eq_ignore_ascii_case(name.as_bytes())
     }

@@ -65,7 +65,7 @@ impl Slot {
     #[inline]
     pub(super) fn send_records(&mut self, sets: &ReplicaSets, lanes: &mut Lanes) -> bool {
         let ReplicaSet { replicas, moving, .. } = &*self.replicas;
-        let is_healthy = replicas.first().is_some_and(|first| first.node == sets.me())
+        let is_healthy = replicas.first().is_some_and(|first| first.node == sets.me() && first.alive)
             && (moving.is_empty() || seeded(Bug::FastWriteIgnoresMove));
         let operation = &self.ticket.request().operation;
         let (n, alive) = (replicas.len(), self.count_alive());
@@ -101,7 +101,7 @@ impl Slot {
     /// The unreachable replicas are the last ones.
     #[inline]
     fn count_alive(&self) -> usize {
-        self.replicas.replicas.iter().take_while(|peer| peer.alive).count()
+        self.replicas.replicas.iter().rposition(|peer| peer.alive).map_or(0, |last| last + 1)
     }
 
     /// Counts a response that agrees with the own copy. False for any other, which the caller
