@@ -65,8 +65,9 @@ impl Slot {
     #[inline]
     pub(super) fn send_records(&mut self, sets: &ReplicaSets, lanes: &mut Lanes) -> bool {
         let ReplicaSet { replicas, moving, .. } = &*self.replicas;
-        let is_healthy = replicas.first().is_some_and(|first| first.node == sets.me() && first.alive)
-            && (moving.is_empty() || seeded(Bug::FastWriteIgnoresMove));
+        let is_healthy =
+            replicas.first().is_some_and(|first| first.node == sets.me() && first.alive)
+                && (moving.is_empty() || seeded(Bug::FastWriteIgnoresMove));
         let operation = &self.ticket.request().operation;
         let (n, alive) = (replicas.len(), self.count_alive());
         let counts = match operation {
