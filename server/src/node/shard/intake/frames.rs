@@ -306,14 +306,14 @@ impl<E: NodeEnv> Intake<E> {
                 conn.is_closing |= conn.is_anonymous();
             }
             Ok((Request::Hello(hello), _)) => self.reply_to_hello(conn, &reply, &hello),
-            Ok((body, selection)) => {
-                if let Err(error) = self.connections.authorize_request(conn, header, &body) {
+            Ok((ref body, selection)) => {
+                if let Err(error) = self.connections.authorize_request(conn, header, body) {
                     conn.is_closing |= conn.is_anonymous();
                     return reply.write_error(&error, &mut conn.output);
                 }
                 let viewer =
                     matches!(body, Request::Report(_)).then(|| self.connections.find_viewer(conn));
-                let viewer = viewer.as_ref();
+                let (body, viewer) = (*body, viewer.as_ref());
                 let request =
                     DecodedRequest { header, token, body, selection, key_hash, bytes, now, viewer };
                 (reply.to.route, reply.to.tag) = self.connections.observe_request(conn, &request);

@@ -252,6 +252,8 @@ impl<E: NodeEnv> Router<E> {
             self.connections.finish_forwarded();
         }
         self.context.send_fast_request(key.leaf.partition, |rpc_id, batch| FastRequest {
+            key: batch.arena.push(key.key),
+            operation: build(batch),
             rpc_id,
             reply: reply.clone(),
             hash: key.hash,
@@ -260,8 +262,6 @@ impl<E: NodeEnv> Router<E> {
             n: keyspace.n,
             leaf: key.leaf,
             cycle: self.store.garbage().horizon().cycle,
-            key: batch.arena.push(key.key),
-            operation: build(batch),
         })
     }
 
