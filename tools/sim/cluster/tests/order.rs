@@ -229,29 +229,39 @@ fn only_equal_copies_that_have_not_expired_spare_a_read_its_round() {
 }
 
 #[test]
-fn read_of_a_present_key_writes_nothing_while_a_replica_is_silent_or_down() {
+fn read_of_a_present_key_writes_nothing_while_a_replica_is_down() {
     let script = &mut start("N=3", None);
     let large = "x".repeat(40_000);
     script.redis(0, "SET small value EX 600");
     script.redis(0, &format!("SET large {large}"));
     script.settle();
-    let count_writes = |script: &Script| [0, 1].map(|it| script.read_counter(it, "engine.writes"));
-    let read_all = |script: &Script| {
-        let before = count_writes(script);
-        for host in [0, 1] {
-            assert_eq!(script.redis(host, "GET small"), "value");
-            assert_eq!(script.redis(host, "GET large"), large);
-            assert_eq!(script.redis(host, "MGET large small"), "value");
-        }
-        assert_eq!(count_writes(script), before);
-    };
     script.cut_off(2);
-    read_all(script);
     script.settle();
-    read_all(script);
-    let promoted = script.read_counter(0, "cluster.promoted_requests");
-    script.redis(0, "GET small");
-    assert_eq!(script.read_counter(0, "cluster.promoted_requests"), promoted);
+    let count = |name| [0, 1].map(|host| script.read_counter(host, name));
+    let [writes, promoted] = ["engine.writes", "cluster.promoted_requests"].map(count);
+    for host in [0, 1] {
+        assert_eq!(script.redis(host, "GET small"), "value");
+        assert_eq!(script.redis(host, "GET large"), large);
+        assert_eq!(script.redis(host, "MGET large small"), "value");
+    }
+    assert_eq!(count("engine.writes"), writes);
+    assert_eq!(count("cluster.promoted_requests"), promoted);
+}
+
+#[test]
+fn read_that_has_asked_a_silent_replica_hedges_instead_of_waiting_for_it_as_the_leader() {
+    for silent in [1, 2] {
+        let script = &mut start("N=3", None);
+        (0..20).for_each(|key| drop(script.redis(0, &format!("SET {key} value"))));
+        script.settle();
+        script.cut_off(silent);
+        let (env, script) = (script.client_env(), &*script);
+        let start = env.now();
+        let reads = (0..20).map(async |key| script.send_redis(0, &format!("GET {key}")).await);
+        assert_eq!(script.block_on(join_all(reads)), ["value"; 20]);
+        // In simulated time: a silent leader is given up after 1 s.
+        assert!(env.now().since(start) < Duration::from_millis(100));
+    }
 }
 
 #[test]

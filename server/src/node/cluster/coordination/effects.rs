@@ -273,9 +273,8 @@ impl<E: NodeEnv> Coordination<E> {
     pub fn tick_requests(&mut self) {
         let now = to_micros(self.env.now());
         for rpc_id in self.fast_requests.list_due(now) {
-            // On a copy: the promoted read takes the token itself.
-            let has_budget = { self.requests.budgets().hedge }.try_withdraw(now);
-            match self.fast_requests.skip_hedge(rpc_id, now, has_budget) {
+            let hedges = &mut self.requests.budgets().hedge;
+            match self.fast_requests.prolong_read(rpc_id, hedges, &mut self.lanes) {
                 Some((slow, sent_at)) => {
                     slow.into_iter().for_each(|node| self.record_latency(node, sent_at));
                 }

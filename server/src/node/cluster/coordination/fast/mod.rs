@@ -12,7 +12,7 @@
 //! Invariants: a write holds its slot until every replica has answered or it is promoted, which
 //! leads to the hints. A promoted request retains its replicas, topology version and cycle. The
 //! responses to one RPC are handled in order. Slowness promotes a write only at its timeout or if it
-//! holds a [`report`], and a read only for a granted hedge or at its failover.
+//! holds a [`report`], and a read only for a granted hedge or at its failover. An ordered read hedges from its slot.
 
 mod inbound;
 mod own;

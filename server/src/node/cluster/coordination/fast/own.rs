@@ -6,6 +6,7 @@ use crate::node::overload::transit;
 use coronet_lsm::env::Nanos;
 use coronet_peer::record::Answer;
 use coronet_probe::{Mark, Promotion, mark};
+use coronet_ring::coordinate::budget::Budget;
 use coronet_ring::{Micros, NodeId};
 
 use super::slab::Slab;
@@ -129,7 +130,7 @@ impl<E: NodeEnv> OwnRequests<E> {
         self.list_ids(|slot| slot.list_pending().any(|pending| pending == node))
     }
 
-    /// One RPC id for each request that is due. The caller promotes them or skips their hedge.
+    /// One RPC id for each request that is due. The caller promotes or prolongs them.
     pub fn list_due(&mut self, now: Micros) -> Vec<u64> {
         if now < self.next_due && self.slabs.iter().any(|slab| !slab.is_empty()) {
             return Vec::new();
@@ -138,16 +139,17 @@ impl<E: NodeEnv> OwnRequests<E> {
         self.list_ids(|slot| slot.due() <= now)
     }
 
-    /// See [`Slot::skip_hedge`]. Returns the nodes that the read awaits, and since when.
-    pub fn skip_hedge(
+    /// See [`Slot::prolong_read`]. Returns the nodes that the read has waited for, and since when.
+    pub fn prolong_read(
         &mut self,
         rpc_id: u64,
-        now: Micros,
-        has_budget: bool,
+        hedges: &mut Budget,
+        lanes: &mut Lanes,
     ) -> Option<(Vec<NodeId>, Nanos)> {
         let FastId::Own { core, sequence, .. } = FastId::decode(rpc_id)? else { return None };
         let slot = self.slabs[core.index()].get_mut(sequence)?;
-        slot.skip_hedge(now, has_budget).then(|| (slot.list_pending().collect(), slot.sent_at()))
+        let slow = slot.list_pending().collect();
+        slot.prolong_read(self.env.now(), hedges, lanes).then(|| (slow, slot.sent_at()))
     }
 
     pub fn next_tick(&self) -> Option<Micros> {

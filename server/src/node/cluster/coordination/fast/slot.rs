@@ -6,6 +6,8 @@ use coronet_lsm::env::Nanos;
 use coronet_peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::LATE_RESPONSE_TIMEOUT;
+use coronet_ring::coordinate::budget::Budget;
+use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::quorum::{AckSummary, Peer, ReplicaSet};
 use coronet_ring::rpc::{AppliedWrite, PutOptions, Reply};
 use coronet_ring::{Micros, NodeId, Replication};
@@ -35,6 +37,7 @@ pub struct Slot {
     missing: u8,
     /// A response waits for the promotion, and later ones must not overtake it.
     is_leaving: bool,
+    is_hedged: bool,
     /// Until the reply. Its replica does not count toward `missing`.
     report: Option<Box<HeldReport>>,
 }
@@ -56,6 +59,7 @@ impl Slot {
             agreed,
             missing: u8::MAX,
             is_leaving: false,
+            is_hedged: false,
             report: None,
             ticket,
         }
@@ -79,14 +83,27 @@ impl Slot {
         let counts = counts.filter(|(asked, _)| is_healthy && *asked <= alive);
         let Some((asked, missing @ 1..)) = counts else { return false };
         self.missing = missing as u8; // at most 16
+        let last = asked - 1 + choose_equal(&replicas[asked - 1..alive], sets, lanes);
+        let positions = (1..asked).map(|at| if at + 1 == asked { last } else { at });
+        self.ask_replicas(positions, lanes, self.sent_at)
+    }
+
+    /// False if a link has refused its record.
+    #[inline(always)]
+    fn ask_replicas(
+        &mut self,
+        positions: impl Iterator<Item = usize>,
+        lanes: &mut Lanes,
+        now: Nanos,
+    ) -> bool {
+        let operation = &self.ticket.request().operation;
         let deadline = to_nanos(operation.deadline());
-        let timeout_us = compute_timeout_micros(deadline, self.sent_at);
-        let mut record = build_record(&self.ticket, self.topology, timeout_us);
+        let mut record =
+            build_record(&self.ticket, self.topology, compute_timeout_micros(deadline, now));
         let own_id = record.rpc_id;
         record.sum = if let FastOperation::Put(put) = operation { put.base_sum } else { None };
-        let last = asked - 1 + choose_equal(&replicas[asked - 1..alive], sets, lanes);
-        for position in (1..asked).map(|at| if at + 1 == asked { last } else { at }) {
-            let peer = &replicas[position];
+        for position in positions {
+            let peer = &self.replicas.replicas[position];
             record.rpc_id = own_id + position as u64;
             let lane = lanes.choose_lane(peer.node, record.partition);
             let links = lanes[lane].links_mut();
@@ -178,7 +195,7 @@ impl Slot {
         }
         self.report = None;
         self.due = self.due.min(to_micros(now).saturating_add(LATE_RESPONSE_TIMEOUT));
-        let mut acks = AckSummary::default();
+        let mut acks = AckSummary { hedged: self.is_hedged, ..AckSummary::default() };
         for (position, peer) in self.select(self.agreed) {
             let mut earlier = self.select(self.agreed & ((1 << position) - 1));
             acks.acknowledgments += 1;
@@ -192,12 +209,34 @@ impl Slot {
         self.asked == self.agreed || (self.has_replied() && seeded(Bug::RecordEndsWithReply))
     }
 
-    /// Lets a read whose hedge is due wait for its failover. False if the request cannot wait.
-    pub(super) fn skip_hedge(&mut self, now: Micros, has_budget: bool) -> bool {
+    /// Lets a read that is due wait for longer. False if the request must be promoted.
+    ///
+    /// The coordinator of a plain read sends its hedge. An ordered read would start again as a round,
+    /// which may wait for the same slow node, so it asks the other replicas from its slot.
+    pub(super) fn prolong_read(
+        &mut self,
+        now: Nanos,
+        hedges: &mut Budget,
+        lanes: &mut Lanes,
+    ) -> bool {
         let FastOperation::Get(get) = &self.ticket.request().operation else { return false };
-        self.due = get.request.failover_at.min(get.request.deadline);
-        let has_unasked = (self.asked.count_ones() as usize) < self.count_alive();
-        now < self.due && !(has_budget && has_unasked)
+        let GetRequest { deadline, failover_at, .. } = get.request;
+        let (is_ordered, micros) = (get.tested_at.is_some(), to_micros(now));
+        let (alive, asked) = (self.count_alive(), self.asked);
+        let has_unasked = (asked.count_ones() as usize) < alive;
+        self.due = failover_at.min(deadline);
+        if !is_ordered {
+            // On a copy: the promoted read takes the token itself.
+            return micros < self.due && !(has_unasked && { *hedges }.try_withdraw(micros));
+        }
+        let can_hedge = has_unasked && !self.has_replied() && micros < deadline;
+        if !(can_hedge && (micros >= failover_at || hedges.try_withdraw(micros))) {
+            return micros < self.due;
+        }
+        // The others get as long as the first ones have had.
+        self.due = to_micros(now.after(now.since(self.sent_at))).max(failover_at).min(deadline);
+        self.is_hedged = true;
+        self.ask_replicas((1..alive).filter(|at| asked >> at & 1 == 0), lanes, now)
     }
 
     pub fn list_pending(&self) -> impl Iterator<Item = NodeId> {
