@@ -484,16 +484,18 @@ impl Proposer {
         self.reply(RequestOutcome::Failed(error), effects);
     }
 
-    /// A lost attempt can still succeed unless the register remembers the refusal. A first attempt
-    /// that is too old counts as not applied.
+    /// A lost attempt can still succeed unless the register remembers the refusal. Clients take a
+    /// plain write that is too old for one that was not applied.
     fn to_failure(&self, error: ReplicaError, world: &World<'_>) -> RequestOutcome {
-        let write = self.task.operation.write.as_ref();
-        let is_open =
-            write.is_some_and(|it| !it.is_refusal_final() || error == ReplicaError::TooOld);
+        let lost_write = self.task.operation.write.as_ref().filter(|_| self.has_lost_attempt);
+        let is_too_old = error == ReplicaError::TooOld;
         let required = saturate_to_u8(world.replicas.replicas.len() / 2 + 1);
-        RequestOutcome::Failed(match is_open && self.has_lost_attempt {
-            true => CoordinationError::InDoubt { acknowledgments: 0, required },
-            false => CoordinationError::Refused(error),
+        RequestOutcome::Failed(match lost_write {
+            Some(write) if is_too_old && !write.is_plain => CoordinationError::Forgotten,
+            Some(write) if is_too_old || !write.is_refusal_final() => {
+                CoordinationError::InDoubt { acknowledgments: 0, required }
+            }
+            _ => CoordinationError::Refused(error),
         })
     }
 

@@ -430,23 +430,23 @@ fn outbid_shortcut_is_forwarded_only_if_its_proposal_is_buried() {
 }
 
 #[test]
-fn refusal_of_a_plain_mutation_is_in_doubt_after_a_lost_attempt_if_its_token_is_chosen() {
-    for (repetition, error) in [
-        (
-            Some(Repetition::GivenToken),
-            CoordinationError::InDoubt { acknowledgments: 0, required: 2 },
-        ),
-        (None, CoordinationError::Refused(ReplicaError::Changed)),
+fn refusal_after_a_lost_attempt_says_whether_that_may_have_been_applied() {
+    use ReplicaError::{Changed, TooOld};
+    let in_doubt = CoordinationError::InDoubt { acknowledgments: 0, required: 2 };
+    for (is_plain, repetition, refusal, error) in [
+        (true, Some(Repetition::GivenToken), Changed, in_doubt),
+        (true, None, Changed, CoordinationError::Refused(Changed)),
+        (true, None, TooOld, in_doubt),
+        (false, None, TooOld, CoordinationError::Forgotten),
     ] {
         with_proposer(|_, world| {
             world.me = NodeId(3);
             let rules = WriteRules { if_unchanged: true, ..WriteRules::default() };
-            let operation =
-                to_operation(Write { rules, is_plain: true, repetition, ..Write::default() });
+            let operation = to_operation(Write { rules, is_plain, repetition, ..Write::default() });
             let mut proposer = Proposer::new(vec![1], operation, false, 1 << 40);
             let effects = &mut Vec::new();
             proposer.tick(world, effects);
-            for response in [None, Some(Reply::Refused(ReplicaError::Changed))] {
+            for response in [None, Some(Reply::Refused(refusal))] {
                 let (leader, _) = find_forward(effects).unwrap();
                 effects.clear();
                 proposer.on_response(leader, response, world, effects);

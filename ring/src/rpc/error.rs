@@ -147,6 +147,12 @@ pub enum CoordinationError {
         acknowledgments: u8,
         required: u8,
     },
+    /// A leader has not answered, and the next one cannot tell whether the write was applied.
+    #[error(
+        "the node that ordered the write has not answered, and its key is too busy to tell whether \
+         it was applied: read the key"
+    )]
+    Forgotten,
     /// Too few replicas responded to a read before its deadline.
     #[error(
         "{responses} of {required} required replicas responded in time: retry, or use a longer \

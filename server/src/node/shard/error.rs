@@ -183,6 +183,7 @@ impl From<&CoordinationError> for RequestError {
             | CoordinationError::TooFewRacks { .. }
             | CoordinationError::FeedUnavailable { .. } => ErrorCode::NotEnoughReplicas,
             CoordinationError::InDoubt { .. } => ErrorCode::InDoubt,
+            CoordinationError::Forgotten => ErrorCode::TooOld,
             CoordinationError::TooFewResponses { .. } => ErrorCode::DeadlineExceeded,
             CoordinationError::Refused(error) => to_error_code(*error),
             CoordinationError::PositionTooOld => ErrorCode::PositionTooOld,

@@ -28,7 +28,9 @@ impl<E: NodeEnv> Requests<E> {
             return self.writes.repeat_after_round(request, client.reply.clone(), order);
         }
         match &outcome {
-            RequestOutcome::Failed(CoordinationError::InDoubt { .. }) => {
+            RequestOutcome::Failed(
+                CoordinationError::InDoubt { .. } | CoordinationError::Forgotten,
+            ) => {
                 count(&self.context.counters().in_doubt);
             }
             RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy))
@@ -46,6 +48,8 @@ impl<E: NodeEnv> Requests<E> {
 
     fn to_completion(&self, client: &ClientReply, outcome: RequestOutcome) -> Completion {
         let reply = &client.reply;
+        let has_lost_attempt =
+            matches!(outcome, RequestOutcome::Failed(CoordinationError::Forgotten));
         let (result, acks) = match outcome {
             RequestOutcome::Written { result, hlc, acks, .. } => {
                 (Ok(Success::Written { hlc, result: result.into_bytes() }), acks)
@@ -63,7 +67,9 @@ impl<E: NodeEnv> Requests<E> {
             }
             RequestOutcome::Failed(error) => (Err((&error).into()), count_known_acks(&error)),
         };
-        let result = result.map_err(|error| error.for_client(reply, self.context.env().now()));
+        let now = self.context.env().now();
+        let result =
+            result.map_err(|it| if has_lost_attempt { it } else { it.for_client(reply, now) });
         Completion { result, acks }
     }
 
@@ -149,6 +155,7 @@ fn choose_next_order(sequel: Sequel, outcome: &RequestOutcome) -> Option<Order> 
         (Sequel::PlainDeletion, _) if seeded(Bug::DeletionNeedsMajority) => None,
         (Sequel::PlainDeletion, RequestOutcome::Failed(error)) => match error {
             CoordinationError::InDoubt { .. }
+            | CoordinationError::Forgotten
             | CoordinationError::Refused(ReplicaError::TooOld) => Some(Order::AbandonedInDoubt),
             CoordinationError::Refused(it) if it.is_final() || *it == ReplicaError::Busy => None,
             _ => Some(Order::Abandoned),
@@ -165,6 +172,7 @@ fn count_known_acks(error: &CoordinationError) -> AckSummary {
         CoordinationError::InvalidQuorum { .. }
         | CoordinationError::TooFewRacks { .. }
         | CoordinationError::Unavailable { .. }
+        | CoordinationError::Forgotten
         | CoordinationError::Refused(_)
         | CoordinationError::PositionTooOld
         | CoordinationError::FeedUnavailable { .. }
