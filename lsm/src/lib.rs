@@ -60,6 +60,7 @@ pub use keyspace::{KeyspaceId, KeyspaceOptions};
 pub use leaves::{LeafMask, leaf_of_key};
 pub use memtable::{Memtable, Pos};
 pub use options::{MAX_FILTER_PREFIX_BYTES, Options};
+pub use patch::{apply_difference, encode_difference};
 pub use read::{CachedRead, CheckpointReader, PrefetchedGroup, Scan, ScanOptions, ScanRange};
 pub use signal::Commit;
 pub use stats::EngineStats;

@@ -8,16 +8,31 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The base is indexed in blocks of this size; a match that includes none is not found.
 const BLOCK_BYTES: usize = 32;
+/// A match is first sought this near the end of the previous one.
+const FIRST_RADIUS: usize = 8 * BLOCK_BYTES;
+/// Long matches are compared in pieces of this size.
+const PIECE_BYTES: usize = 1 << 10;
+
+/// The patch of a value that is no entry. Its cost grows with the change, besides one comparison and
+/// one hash of the value.
+pub fn encode_difference(base: &[u8], value: &[u8]) -> Vec<u8> {
+    encode_patch(base, &EntryRef { key: &[], seq: Seq(0), kind: EntryKind::Put, value })
+}
+
+/// The value; `None` if the difference is malformed or belongs to another base.
+pub fn apply_difference(base: &[u8], difference: &[u8]) -> Option<Vec<u8>> {
+    apply_patch(base, difference).map(|(_, value)| value)
+}
 
 /// A patch with an empty base holds the whole value, and applies to any base.
 pub(crate) fn encode_patch(base: &[u8], entry: &EntryRef<'_>) -> Vec<u8> {
     let mut patch = vec![entry.kind as u8];
     patch.extend_from_slice(&xxh3_64(entry.value).to_le_bytes());
     put_varint(&mut patch, entry.value.len());
-    let index = (entry.value.len() <= 2 * base.len()).then(|| BlockIndex::new(base));
+    let mut matcher = (entry.value.len() <= 2 * base.len()).then(|| Matcher::new(base));
     let mut rest = entry.value;
     while !rest.is_empty() {
-        let found = index.as_ref().and_then(|index| index.find_match(rest));
+        let found = matcher.as_mut().and_then(|matcher| matcher.find_match(rest));
         let (literal_len, copied) = found.unwrap_or((rest.len(), 0..0));
         put_varint(&mut patch, literal_len);
         patch.extend_from_slice(&rest[..literal_len]);
@@ -76,6 +91,41 @@ impl<'a> Anchor<'a> {
     }
 }
 
+/// Most changes leave the order of the bytes. So the whole base is indexed only once the searches near
+/// the previous match have cost half as much.
+struct Matcher<'a> {
+    base: &'a [u8],
+    previous_end: usize,
+    /// The bytes that those searches may still index.
+    budget: usize,
+    whole: Option<BlockIndex<'a>>,
+}
+
+impl<'a> Matcher<'a> {
+    fn new(base: &'a [u8]) -> Self {
+        Matcher { base, previous_end: 0, budget: base.len() / 2, whole: None }
+    }
+
+    /// The offset in `bytes` of a match, and its range in the base.
+    fn find_match(&mut self, bytes: &[u8]) -> Option<(usize, Range<usize>)> {
+        let mut radius = FIRST_RADIUS;
+        while let Some(left) = self.budget.checked_sub(2 * radius) {
+            self.budget = left;
+            let end = self.base.len().min(self.previous_end + radius);
+            let near = BlockIndex::new(self.base, self.previous_end.saturating_sub(radius)..end);
+            let found = near.find_match(bytes, radius);
+            if found.is_some() || bytes.len() <= radius {
+                return found.inspect(|(_, copied)| self.previous_end = copied.end);
+            }
+            radius *= 4;
+        }
+        self.budget = 0;
+        let whole =
+            self.whole.get_or_insert_with(|| BlockIndex::new(self.base, 0..self.base.len()));
+        whole.find_match(bytes, bytes.len())
+    }
+}
+
 struct BlockIndex<'a> {
     base: &'a [u8],
     /// Offsets of blocks by their hash. Of equal blocks the first stays, which begins the longest
@@ -84,12 +134,12 @@ struct BlockIndex<'a> {
 }
 
 impl<'a> BlockIndex<'a> {
-    fn new(base: &'a [u8]) -> Self {
-        let slots = (2 * base.len() / BLOCK_BYTES).next_power_of_two();
+    fn new(base: &'a [u8], indexed: Range<usize>) -> Self {
+        let slots = (2 * indexed.len() / BLOCK_BYTES).next_power_of_two();
         let mut index = BlockIndex { base, offsets: vec![0; slots] };
-        for (number, block) in base.as_chunks().0.iter().enumerate().rev() {
+        for (number, block) in base[indexed.clone()].as_chunks().0.iter().enumerate().rev() {
             let slot = index.find_slot(block);
-            index.offsets[slot] = (number * BLOCK_BYTES) as u32; // a value is below 4 GiB
+            index.offsets[slot] = (indexed.start + number * BLOCK_BYTES) as u32; // a value is below 4 GiB
         }
         index
     }
@@ -102,19 +152,25 @@ impl<'a> BlockIndex<'a> {
         ((product >> 64) ^ (product >> 32)) as usize & (self.offsets.len() - 1)
     }
 
-    /// The offset in `bytes` of the first match, and its range in the base.
-    fn find_match(&self, bytes: &[u8]) -> Option<(usize, Range<usize>)> {
-        let (at, start) = bytes.windows(BLOCK_BYTES).enumerate().find_map(|(at, block)| {
-            let block = block.first_chunk()?;
-            let start = self.offsets[self.find_slot(block)] as usize;
-            (self.base[start..].first_chunk() == Some(block)).then_some((at, start))
-        })?;
+    /// The first match that has a block at an offset below `limit`.
+    fn find_match(&self, bytes: &[u8], limit: usize) -> Option<(usize, Range<usize>)> {
+        let (at, start) =
+            bytes.windows(BLOCK_BYTES).take(limit).enumerate().find_map(|(at, block)| {
+                let block = block.first_chunk()?;
+                let start = self.offsets[self.find_slot(block)] as usize;
+                (self.base[start..].first_chunk() == Some(block)).then_some((at, start))
+            })?;
         let before = count_equal(self.base[..start].iter().rev(), bytes[..at].iter().rev());
         let (old, new) = (&self.base[start..], &bytes[at..]);
-        let whole = BLOCK_BYTES * count_equal(old.as_chunks::<BLOCK_BYTES>().0, new.as_chunks().0);
-        let len = whole + count_equal(&old[whole..], &new[whole..]);
+        let mut len = measure_equal_chunks::<PIECE_BYTES>(old, new);
+        len += measure_equal_chunks::<BLOCK_BYTES>(&old[len..], &new[len..]);
+        len += count_equal(&old[len..], &new[len..]);
         Some((at - before, start - before..start + len))
     }
+}
+
+fn measure_equal_chunks<const N: usize>(one: &[u8], other: &[u8]) -> usize {
+    N * count_equal(one.as_chunks::<N>().0, other.as_chunks().0)
 }
 
 fn count_equal<I: IntoIterator<Item: PartialEq>>(one: I, other: I) -> usize {
@@ -126,19 +182,40 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn encode_put(base: &[u8], value: &[u8]) -> Vec<u8> {
-        encode_patch(base, &EntryRef { key: b"", seq: Seq(0), kind: EntryKind::Put, value })
-    }
-
     #[test]
     fn patch_has_fixed_bytes() {
         let base: Vec<u8> = (0..200).collect();
         let value = [b"ab", &base[3..], b"c"].concat();
         let runs = b"\xc8\x01\x02ab\x03\xc5\x01\x01c\0\0";
         assert_eq!(
-            encode_put(&base, &value),
+            encode_difference(&base, &value),
             [&[1][..], &xxh3_64(&value).to_le_bytes(), runs].concat()
         );
+    }
+
+    fn draw_bytes(words: Range<u64>) -> Vec<u8> {
+        words.flat_map(|n| xxh3_64(&n.to_le_bytes()).to_le_bytes()).collect()
+    }
+
+    #[test]
+    fn scattered_changes_need_no_index_of_the_whole_base() {
+        let base = draw_bytes(0..50_000);
+        let new = draw_bytes(50_000..50_300);
+        let value =
+            [&new[..40], &base[30..200_000], &new, &base[201_000..399_000], &new[..99]].concat();
+        let (mut matcher, mut rest) = (Matcher::new(&base), &value[..]);
+        while let Some((at, copied)) = matcher.find_match(rest) {
+            rest = &rest[at + copied.len()..];
+        }
+        assert!(rest.len() == 99 && matcher.whole.is_none());
+        assert!(encode_difference(&base, &value).len() < new.len() + 200);
+    }
+
+    #[test]
+    fn moved_parts_are_found_anywhere() {
+        let base = draw_bytes(0..50_000);
+        let value = Vec::from_iter(base.chunks(10_000).rev().flatten().copied());
+        assert!(encode_difference(&base, &value).len() < 1000);
     }
 
     proptest! {
@@ -152,7 +229,7 @@ mod tests {
         ) {
             let mut base: Vec<u8> = (0..1000).flat_map(|n: u32| (n * factor).to_le_bytes()).collect();
             let value = [&base[..at], &inserted, &base[at + removed..]].concat();
-            let mut patch = encode_put(&base, &value);
+            let mut patch = encode_difference(&base, &value);
             prop_assert!(patch.len() < inserted.len() + 300);
             prop_assert_eq!(&apply_patch(&base, &patch).unwrap().1, &value);
             *damaged.get_mut(&mut base) ^= 1;

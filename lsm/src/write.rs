@@ -17,6 +17,14 @@ const HAS_KEYSPACE: u8 = 0x80;
 const KIND_ADDITION: u8 = 4;
 const KIND_PATCH: u8 = 6;
 
+/// What a value is to the one that it replaces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Revision {
+    /// Unrelated, but later ones may resemble it.
+    Original,
+    Similar,
+}
+
 /// Puts, deletes and additions that are applied atomically, in one or several keyspaces.
 #[derive(Debug, Clone, Default)]
 pub struct WriteBatch {
@@ -28,7 +36,7 @@ pub struct WriteBatch {
     max_value_len: usize,
     has_puts: bool,
     is_accepted_when_full: bool,
-    has_revisions: bool,
+    revisions: Option<Revision>,
     /// Keyspace of the records that are added next.
     keyspace: KeyspaceId,
     /// Keyspaces with records, without duplicates.
@@ -94,17 +102,23 @@ impl WriteBatch {
     /// cached blob; so does a flush, if it is a blob. Has no effect in a keyspace with a FIFO policy.
     /// Release 4d45d51d cannot read such differences.
     pub fn mark_revisions(&mut self) {
-        self.has_revisions = true;
+        self.revisions = Some(Revision::Similar);
     }
 
-    pub(crate) fn has_revisions(&self) -> bool {
-        self.has_revisions
+    /// Like [`Self::mark_revisions`], for values that resemble no earlier one. They are written whole,
+    /// and let the next revision be a difference.
+    pub fn mark_originals(&mut self) {
+        self.revisions = Some(Revision::Original);
+    }
+
+    pub(crate) fn revisions(&self) -> Option<Revision> {
+        self.revisions
     }
 
     /// A batch without records that is treated like this one.
     pub(crate) fn copy_flags(&self) -> Self {
-        let WriteBatch { is_accepted_when_full, has_revisions, .. } = *self;
-        WriteBatch { is_accepted_when_full, has_revisions, ..Self::default() }
+        let WriteBatch { is_accepted_when_full, revisions, .. } = *self;
+        WriteBatch { is_accepted_when_full, revisions, ..Self::default() }
     }
 
     /// A batch with a patch goes only to the WAL.
@@ -154,7 +168,7 @@ impl WriteBatch {
         self.max_value_len = 0;
         self.has_puts = false;
         self.is_accepted_when_full = false;
-        self.has_revisions = false;
+        self.revisions = None;
     }
 
     /// Total length of keys and values.

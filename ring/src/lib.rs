@@ -7,6 +7,7 @@
 //! Identifiers, objects and the placement table are in [`coronet_model`], and are exported here
 //! again. A module imports only those above it in this list:
 //!
+//! * [`causality`]: how a replica applies a write, restores a key, or notices that it has lost writes.
 //! * [`placement`]: plans which nodes replicate which partitions.
 //! * [`quorum`]: R and W, and the replicas of a request.
 //! * [`keyspace`]: the definitions of keyspaces.
@@ -24,6 +25,7 @@
 //! * [`migrate`]: readers of what earlier releases have stored.
 
 pub mod anti_entropy;
+pub mod causality;
 pub mod collection;
 pub mod consensus;
 pub mod coordinate;
@@ -39,14 +41,16 @@ pub mod time;
 pub mod topology;
 pub mod upgrade;
 
+pub use causality::amnesia::Amnesia;
+pub use causality::horizon::Horizon;
 pub use coronet_model::{
-    Actor, Amnesia, CausalContext, Conflicts, ContextError, CoreId, Cycle, Dot, Epoch, Expiry, Hlc,
-    Horizon, HybridClock, Incarnation, KeyspaceId, MergeOutcome, Micros, NodeId, Object,
-    ObjectError, ObjectRef, PartitionId, PartitionMap, PartitionMapError, PlacedNode,
-    PlacementTable, PlacementTableError, Sibling, SiblingRef, Subpartition, Token, VersionVector,
-    key_hash, merge, merge_all, select_visible,
+    Actor, CausalContext, Conflicts, ContextError, CoreId, Cycle, Dot, Epoch, Expiry, Hlc,
+    HybridClock, Incarnation, KeyspaceId, MergeOutcome, Micros, NodeId, Object, ObjectError,
+    ObjectRef, PartitionId, PartitionMap, PartitionMapError, PlacedNode, PlacementTable,
+    PlacementTableError, Sibling, SiblingRef, Subpartition, Token, VersionVector, key_hash, merge,
+    merge_all, select_visible,
 };
-pub use coronet_model::{bytes, causality, data_types, extensions, hash, ids, leaves};
+pub use coronet_model::{bytes, data_types, extensions, hash, ids, leaves};
 pub use keyspace::Replication;
 pub use topology::Topology;
 

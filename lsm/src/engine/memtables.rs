@@ -7,7 +7,7 @@ use crate::memtable::ChunkPool;
 use crate::patch::apply_patch;
 use crate::sums::{Addition, GroupSums, Sums};
 use crate::version::WriteTimes;
-use crate::write::RecordChange;
+use crate::write::{RecordChange, Revision};
 use crate::{EntryRef, Memtable, Options, Seq, key_hash};
 use coronet_probe::{Bug, seeded};
 use std::cell::{Ref, RefCell};
@@ -107,11 +107,11 @@ impl MemtableSet {
     /// Like [`Self::insert`]; see [`Memtable::insert_revision`].
     pub fn insert_revision(
         &mut self,
-        entry: &EntryRef<'_>,
+        (entry, revision): (&EntryRef<'_>, Revision),
         committed: Seq,
         wall_micros: impl FnOnce() -> u64,
     ) {
-        self.active.borrow_mut().insert_revision(*entry, committed);
+        self.active.borrow_mut().insert_revision(*entry, revision, committed);
         self.extend_span(entry.seq, wall_micros);
     }
 
@@ -182,7 +182,11 @@ impl MemtableSet {
                 let mut active = self.active.borrow_mut();
                 let (kind, value) = apply_patch(active.find_base(key), patch)
                     .ok_or("is a patch that does not fit the previous value of its key")?;
-                active.insert_revision(EntryRef { key, seq, kind, value: &value }, seq);
+                active.insert_revision(
+                    EntryRef { key, seq, kind, value: &value },
+                    Revision::Similar,
+                    seq,
+                );
             }
             RecordChange::Addition(addition) => self.active_deltas.add(addition),
         }
@@ -202,7 +206,7 @@ impl MemtableSet {
     }
 
     pub(super) fn insert_deferred(&mut self, entry: EntryRef<'_>) {
-        self.active.borrow_mut().insert_revision(entry, entry.seq);
+        self.active.borrow_mut().insert_revision(entry, Revision::Similar, entry.seq);
     }
 
     /// The WAL does not say where the memtables ended, so any revision may be the base of a later

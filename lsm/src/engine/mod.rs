@@ -135,7 +135,7 @@ impl<E: Env> Engine<E> {
         let expiring = inner.with_default_expiry(batch, trees);
         let batch = expiring.as_ref().unwrap_or(batch);
         batch.check_limits(&inner.options)?;
-        let patched = batch.has_revisions().then(|| revisions::encode_patches(trees, batch));
+        let patched = batch.revisions().map(|_| revisions::encode_patches(trees, batch));
         let logged = patched.as_ref().map_or(batch, |patched| &patched.logged);
         self.admit_batch(trees, logged)?;
         if batch.is_empty() {
@@ -414,8 +414,12 @@ fn insert_batch<E: Env>(trees: &[Rc<KeyspaceTree<E>>], first: Seq, batch: &Write
             RecordChange::Entry { kind, key, value } => {
                 let hash = key_hash(key);
                 let entry = EntryRef { key, seq, kind, value };
-                if revisions::is_revision(tree, batch, value) {
-                    memtables.insert_revision(&entry, tree.wal.visible_seq(), wall_micros);
+                if let Some(revision) = revisions::find_revision(tree, batch, value) {
+                    memtables.insert_revision(
+                        (&entry, revision),
+                        tree.wal.visible_seq(),
+                        wall_micros,
+                    );
                 } else {
                     memtables.insert(&entry, hash, tree.wal.visible_seq(), wall_micros);
                 }

@@ -11,7 +11,7 @@ use crate::env::Env;
 use crate::output::Output;
 use crate::patch::{Anchor, encode_patch};
 use crate::version::Expiry;
-use crate::write::{Record, RecordChange, Records};
+use crate::write::{Record, RecordChange, Records, Revision};
 use crate::{EntryKind, EntryRef, Memtable, Millis, Pos, Seq, WriteBatch};
 use coronet_probe::{Bug, seeded};
 use std::cell::RefCell;
@@ -26,14 +26,14 @@ const MIN_SAVING_FACTOR: usize = 4;
 
 /// A FIFO policy drops whole SSTables, so its replay must be free to start a memtable anywhere.
 #[inline]
-pub(super) fn is_revision<E: Env>(
+pub(super) fn find_revision<E: Env>(
     tree: &KeyspaceTree<E>,
     batch: &WriteBatch,
     value: &[u8],
-) -> bool {
-    batch.has_revisions()
-        && value.len() >= WriteBatch::MIN_REVISION_BYTES
-        && !tree.compactor.policy().is_fifo()
+) -> Option<Revision> {
+    batch.revisions().filter(|_| {
+        value.len() >= WriteBatch::MIN_REVISION_BYTES && !tree.compactor.policy().is_fifo()
+    })
 }
 
 /// A batch as the WAL stores it.
@@ -68,12 +68,12 @@ pub(super) fn encode_patches<'a, E: Env>(
         // The memtable lacks the earlier records of this batch.
         let has_base = written.insert((record.keyspace, key));
         let tree = trees.iter().find(|tree| tree.keyspace == record.keyspace);
-        let Some(tree) = tree.filter(|tree| is_revision(tree, batch, value)) else {
+        let Some(tree) = tree.filter(|tree| find_revision(tree, batch, value).is_some()) else {
             logged.push_record(record);
             continue;
         };
         let entry = &EntryRef { key, seq: Seq(0), kind, value };
-        let patch = &if !has_base {
+        let patch = &if !has_base || batch.revisions() == Some(Revision::Original) {
             encode_patch(&[], entry)
         } else if let Some((file, patch)) = encode_anchored(tree, entry) {
             anchors.push((&**tree, file));
@@ -111,7 +111,7 @@ pub(crate) async fn try_share_blob<E: Env>(
     memtable: &RefCell<Memtable>,
     pos: Pos,
 ) -> Option<Vec<u8>> {
-    if !memtable.borrow().is_revision(pos) {
+    if !memtable.borrow().can_resemble_flushed(pos) {
         return None;
     }
     let key = memtable.borrow().entry(pos).key.to_vec();

@@ -18,6 +18,7 @@ mod revisions;
 
 use crate::prefetch::{ValuePart, prefetch, prefetch_bytes};
 use crate::prefix::{InfixLearner, KeyAbbreviator};
+use crate::write::Revision;
 use crate::{EntryKind, EntryRef, Seq};
 pub(crate) use arena::ChunkPool;
 use arena::{Arena, Segments, Span};
@@ -44,7 +45,8 @@ struct Version {
     key: u32,
     older: u32,
     kind: EntryKind,
-    is_revision: bool,
+    /// `Similar` if it is a revision of what the key had before this memtable.
+    revision: Option<Revision>,
     /// Unused memory behind the value.
     spare_bytes: u16,
 }
@@ -57,7 +59,7 @@ impl Version {
             key,
             older: NO_RECORD,
             kind: entry.kind,
-            is_revision: false,
+            revision: None,
             spare_bytes: 0,
         }
     }

@@ -59,7 +59,8 @@ impl Memtable {
         };
         let replaced = &self.versions[older];
         debug_assert!(replaced.seq < entry.seq);
-        if let Some(class) = classify(replaced.value.len as usize).filter(|_| !replaced.is_revision)
+        if let Some(class) =
+            classify(replaced.value.len as usize).filter(|_| replaced.revision.is_none())
         {
             if self.successors.0.len() <= class {
                 self.successors.0.resize_with(class + 1, VecDeque::new);
@@ -147,7 +148,7 @@ mod tests {
             let (key, value) = ([draw(2, 8) as u8], vec![seq as u8; len]);
             let entry = EntryRef { key: &key, seq: Seq(seq), kind: EntryKind::Put, value: &value };
             match draw(3, 20) {
-                0 => table.insert_revision(entry, Seq(committed)),
+                0 => table.insert_revision(entry, crate::write::Revision::Similar, Seq(committed)),
                 _ => table.insert_newest(&entry, key_hash(&key), Seq(committed)),
             }
             history.push((key, value));

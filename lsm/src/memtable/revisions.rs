@@ -2,6 +2,7 @@
 //! large value that changes often fills the memtable about once.
 
 use super::{Memtable, Pos};
+use crate::write::Revision;
 use crate::{EntryRef, Seq, key_hash};
 use coronet_probe::{Bug, seeded};
 use std::collections::VecDeque;
@@ -53,8 +54,16 @@ impl Revisions {
 impl Memtable {
     /// Inserts a version that is newer than all others. From now on, only the holder of a
     /// [`SnapshotPin`] may read at a sequence number below `committed`.
-    pub(crate) fn insert_revision(&mut self, entry: EntryRef<'_>, committed: Seq) {
+    pub(crate) fn insert_revision(
+        &mut self,
+        entry: EntryRef<'_>,
+        revision: Revision,
+        committed: Seq,
+    ) {
         let hash = key_hash(entry.key);
+        let replaced =
+            self.find_key(entry.key, hash).map(|key| &self.versions[self.keys[key].newest]);
+        let has_original = replaced.is_some_and(|it| it.revision != Some(Revision::Similar));
         if let Some(version) = self.find_revision(entry.key, hash) {
             let visible = self.versions[version].seq..entry.seq;
             self.revisions.replaced.push_back(ReplacedRevision { version, visible });
@@ -63,7 +72,7 @@ impl Memtable {
         let id = self.versions.len() as u32; // fewer than 2^32 records
         self.insert(EntryRef { value: &[], ..entry }, hash);
         self.versions[id].value = self.arena.push_separate(entry.value);
-        self.versions[id].is_revision = true;
+        self.versions[id].revision = Some(if has_original { Revision::Original } else { revision });
         self.revisions.has_any = true;
     }
 
@@ -71,8 +80,8 @@ impl Memtable {
         self.revisions.has_any
     }
 
-    pub(crate) fn is_revision(&self, pos: Pos) -> bool {
-        self.versions[pos.0].is_revision
+    pub(crate) fn can_resemble_flushed(&self, pos: Pos) -> bool {
+        self.versions[pos.0].revision == Some(Revision::Similar)
     }
 
     /// The stored value that a patch of the key refers to; empty unless the newest is a revision.
@@ -90,7 +99,7 @@ impl Memtable {
 
     fn find_revision(&self, key: &[u8], hash: u64) -> Option<u32> {
         let newest = self.keys[self.find_key(key, hash)?].newest;
-        self.versions[newest].is_revision.then_some(newest)
+        self.versions[newest].revision.map(|_| newest)
     }
 
     fn free_revisions(&mut self, committed: Seq) {

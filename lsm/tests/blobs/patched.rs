@@ -60,6 +60,23 @@ fn tenfold_value_writes_less_than_twice_as_much_although_each_revision_is_flushe
 }
 
 #[test]
+fn original_is_the_base_of_patches_and_shares_no_earlier_blob() {
+    run_simulation(async |env| {
+        let engine = open_with_keys(env, build_options(), 1, 100_000).await;
+        let mut batch = WriteBatch::new();
+        batch.mark_originals();
+        batch.put(&make_key(0), &make_value(0, 100_000));
+        write_batch(env, &engine, &batch).await;
+        let before = engine.stats();
+        let value = revise(env, &engine, 0).await;
+        assert!(engine.stats().wal_bytes - before.wal_bytes <= 2 * 4096);
+        engine.flush().await.unwrap();
+        assert!(engine.stats().blob_write_bytes >= 2 * before.blob_write_bytes);
+        assert!(engine.get(&make_key(0)).await.unwrap() == Some(value));
+    });
+}
+
+#[test]
 fn patched_value_has_its_own_expiry() {
     run_simulation(async |env| {
         let engine = open_with_keys(env, build_options(), 1, VALUE_BYTES).await;

@@ -212,8 +212,10 @@ impl Workload {
             }
             ops.push((name, Some(StoredValue { value, expires_at })));
         }
-        if self.has_revisions.get() && self.draw_below(10) > 0 {
-            batch.mark_revisions();
+        match self.has_revisions.get().then(|| self.draw_below(10)) {
+            None | Some(0) => {}
+            Some(1) => batch.mark_originals(),
+            Some(_) => batch.mark_revisions(),
         }
         let durability =
             if self.draw_below(2) == 0 { SyncMode::Durable } else { SyncMode::Buffered };

@@ -4,6 +4,7 @@
 //! canonical it also checks that decoded data encodes to the same bytes. Unit tests run the targets
 //! on random input, `fuzz/run.sh` runs them with coverage guidance.
 
+use coronet_model::data_types::{self, DataType, Elements, ExcerptCutter, Outline, Selection};
 use coronet_model::{CausalContext, KeyspaceId, ObjectRef, PlacementTable};
 
 use crate::codec::{
@@ -123,6 +124,14 @@ pub fn check_object(bytes: &[u8]) {
     if let Ok(object) = ObjectRef::decode(bytes) {
         assert_eq!(object.siblings().count(), object.len());
         let _ = (object.vector(), object.latest_hlc());
+        let encoded = data_types::encode_value(&object, 0).unwrap_or_default().unwrap_or_default();
+        let _ = (Elements::decode(&encoded), Outline::of_typed(&encoded, -3..=9));
+        let field = Selection::encode(DataType::Map, ["a"]);
+        let others = [Selection::Outline(-3..=9), Selection::Sample { count: 1, seed: 0 }];
+        for selection in Selection::decode(&field).into_iter().chain(others) {
+            let _ = ExcerptCutter::new(0).cut(0, bytes, &selection);
+            let _ = data_types::read_part(&object, 0, &selection);
+        }
     }
 }
 

@@ -30,13 +30,11 @@ pub mod options;
 pub mod placement;
 pub mod topology;
 
-pub use causality::amnesia::Amnesia;
 pub use causality::context::{CausalContext, ContextError};
 pub use causality::data_types;
 pub use causality::dot::Dot;
 pub use causality::expiry::Expiry;
 pub use causality::hlc::{Hlc, HybridClock};
-pub use causality::horizon::Horizon;
 pub use causality::merge::{MergeOutcome, merge, merge_all};
 pub use causality::object::{Object, ObjectError, ObjectRef, Sibling, SiblingRef, Token};
 pub use causality::resolve::{Conflicts, select_visible};

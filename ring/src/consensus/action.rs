@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::RecordValue;
 use super::batch::Batch;
 use super::draft::{Draft, DraftWrite};
-use super::script::{ScriptCall, ScriptInput, ScriptRunner};
+use super::script::{ScriptCall, ScriptForm, ScriptInput, ScriptRunner};
 use super::{Action, Condition, ConditionalWrite};
 use crate::causality::apply::{Author, WriteClass};
 use crate::causality::repetition::Repetition;
@@ -19,7 +19,8 @@ use crate::causality::update::{
 use crate::data_types::conversion::{Conversion, Origin};
 use crate::data_types::numbers::{add_later_increments, has_default_expiry, sum_number};
 use crate::data_types::{
-    self, Issuer, Mutation, MutationError, MutationOp, Surroundings, TypedValue,
+    self, DataType, Issuer, Mutation, MutationError, MutationOp, Outline, Selection, Surroundings,
+    TypedValue,
 };
 use crate::rpc::operation::{Terms, Write};
 use crate::{Conflicts, Dot, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef};
@@ -56,13 +57,24 @@ impl Stamp<'_> {
     }
 }
 
+/// The encoded [`Selection`] of what a write needs of a typed value; empty if that may be all of it.
+fn select_part(request: &ConditionalWrite<'_>) -> Vec<u8> {
+    match (request.action, request.condition) {
+        (Action::Batch(_) | Action::Import(_), _) => Vec::new(),
+        (Action::Script(call), _) => ScriptCall::decode(call)
+            .filter(|call| call.form == ScriptForm::Command)
+            .map_or_else(Vec::new, |call| call.source.to_vec()),
+        (_, Condition::FieldAbsent(name)) => Selection::encode(DataType::Map, [name]),
+        _ => Selection::encode_outline(Outline::NO_BYTES).to_vec(),
+    }
+}
+
 /// A key as one write finds it.
 pub(super) struct Subject<'a> {
     write: &'a Write,
     stamp: Stamp<'a>,
     object: ObjectRef<'a>,
-    /// What a read would return. A blind write leaves it empty: building the members of a large set
-    /// takes as long as changing one.
+    /// What a read would return, of a set or a map only [a part](select_part). A blind write leaves it empty.
     values: Vec<(SiblingRef<'a>, Option<TypedValue>)>,
 }
 
@@ -73,12 +85,13 @@ impl<'a> Subject<'a> {
         object: ObjectRef<'a>,
         stamp: Stamp<'a>,
     ) -> Result<Self, ObjectError> {
-        let values = match request.is_blind() {
-            true => Vec::new(),
-            false => {
-                data_types::read_siblings(&object, write.conflicts, stamp.clock.wall_micros / 1000)?
-            }
-        };
+        let mut values = Vec::new();
+        if !request.is_blind() {
+            let selection =
+                if object.has_typed_sibling() { select_part(request) } else { Vec::new() };
+            let (now, selection) = (stamp.clock.wall_micros / 1000, Selection::decode(&selection));
+            values = data_types::read_selected(&object, write.conflicts, now, selection.as_ref())?;
+        }
         Ok(Subject { write, stamp, object, values })
     }
 

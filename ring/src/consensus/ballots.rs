@@ -1,10 +1,10 @@
 //! What the proposers of a core share: their ballots, and what they know of the replicas' pace.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::rc::Rc;
 
 use super::recent_keys::RecentKeys;
-use super::script::Interpreter;
+use super::script::ScriptRunner;
 use super::task::Task;
 use crate::causality::token_clock::ClockId;
 use crate::rpc::register::Ballot;
@@ -41,7 +41,7 @@ pub struct Ballots {
     pub(super) promise_time: Micros,
     /// Until when the disks of these nodes count as full.
     pub(super) full_until: BTreeMap<NodeId, Micros>,
-    pub(super) interpreter: Option<Arc<dyn Interpreter>>,
+    pub(super) runner: Option<Rc<dyn ScriptRunner>>,
 }
 
 impl Ballots {
@@ -58,12 +58,12 @@ impl Ballots {
             backlog_until: 0,
             promise_time: 0,
             full_until: BTreeMap::new(),
-            interpreter: None,
+            runner: None,
         }
     }
 
-    pub fn with_interpreter(self, interpreter: Arc<dyn Interpreter>) -> Self {
-        Ballots { interpreter: Some(interpreter), ..self }
+    pub fn with_runner(self, runner: Rc<dyn ScriptRunner>) -> Self {
+        Ballots { runner: Some(runner), ..self }
     }
 
     /// Whether the rounds of this core make progress, so that a slow one is only behind others.

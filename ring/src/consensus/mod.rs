@@ -67,9 +67,7 @@ pub use promises::Promises;
 pub use proposer::Proposer;
 pub use proposer::{QUEUE_TIMEOUT, Succession, find_leader};
 pub use round::World;
-pub use script::{
-    Interpreter, ScriptAccess, ScriptCall, ScriptForm, ScriptInput, ScriptResult, ScriptRunner,
-};
+pub use script::{ScriptAccess, ScriptCall, ScriptForm, ScriptInput, ScriptResult, ScriptRunner};
 pub use sequence::Decisions;
 pub use survey::can_answer_read;
 pub use task::Fate;

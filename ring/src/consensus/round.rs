@@ -4,7 +4,6 @@ use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
 use super::ballots::{Ballots, MAX_NARROW_BYTES};
-use super::script::Interpreter;
 use super::survey::Survey;
 use super::task::Task;
 use super::votes::{Vote, Votes};
@@ -396,9 +395,8 @@ impl Round {
         }
         let (current, cycle) = survey.find_current(self.cycle)?;
         self.register.refusals.clone_from(&survey.latest().refusals);
-        let interpreter = world.ballots.interpreter.clone();
-        let runner = interpreter.as_deref().map(Interpreter::start_round);
-        let stamp = Stamp { runner: runner.as_deref(), ..self.build_stamp(&survey, world) };
+        let stamp =
+            Stamp { runner: world.ballots.runner.as_deref(), ..self.build_stamp(&survey, world) };
         let mut changed = None;
         self.holders = None;
         self.result = Progress::Next(None);

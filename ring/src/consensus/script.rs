@@ -3,7 +3,6 @@
 //! Unlike a batch it runs only where the round is decided, and its verdict has the client's reply.
 
 use std::fmt::Debug;
-use std::panic::RefUnwindSafe;
 
 use super::draft::Draft;
 use super::{Action, ConditionalWrite};
@@ -24,7 +23,8 @@ pub enum ScriptAccess {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScriptForm {
     Lua,
-    /// The arguments are the words of one command.
+    /// The arguments are the words of one command. The source is empty, or the
+    /// [selection](crate::data_types::Selection) that is enough for it.
     Command,
     /// The source is an encoded reply, which is known already.
     Reply,
@@ -101,11 +101,7 @@ pub struct ScriptResult {
     pub has_expiry: bool,
 }
 
-pub trait Interpreter: Debug + Send + Sync + RefUnwindSafe {
-    fn start_round(&self) -> Box<dyn ScriptRunner + '_>;
-}
-
-/// Runs the scripts of one round. A repeated round runs them again, so a run must have no effect but
+/// Runs the scripts of one core. A repeated round runs them again, so a run must have no effect but
 /// its result.
 pub trait ScriptRunner: Debug {
     fn run(&self, call: &ScriptCall<'_>, input: ScriptInput) -> ScriptResult;

@@ -5,7 +5,7 @@ use coronet_probe::{Bug, seeded};
 use super::action::Stamp;
 use super::decision::Decision;
 use super::latest::{Latest, find_omissible};
-use super::script::Interpreter;
+use super::script::ScriptRunner;
 use super::{Action, ConditionalWrite};
 use crate::causality::token_clock::TokenClock;
 use crate::rpc::operation::{LoneRound, Operation, Results, Verdict};
@@ -87,12 +87,10 @@ impl LoneRound {
         current: Option<&[u8]>,
         clock: TokenClock,
         stable_point: Hlc,
-        interpreter: Option<&dyn Interpreter>,
+        runner: Option<&dyn ScriptRunner>,
         register: &mut Register,
     ) -> Result<Decisions, ObjectError> {
         let last_dot = Dot::new(self.actor, self.ballot - 1);
-        let runner = interpreter.map(Interpreter::start_round);
-        let runner = runner.as_deref();
         let stamp = Stamp { last_dot, clock, stable_point, must_reserve: false, runner };
         let operations = self.operations.iter().map(|operation| (&**operation, false));
         decide_in_turn(operations, current, stamp, &mut register.refusals)

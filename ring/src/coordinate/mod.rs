@@ -23,7 +23,6 @@
 //! twice. Hedges and repairs are bounded by [`budget`], so that they cannot amplify an overload.
 
 pub mod budget;
-pub mod delta;
 pub mod feed;
 pub mod get;
 pub mod list;

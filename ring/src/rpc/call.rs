@@ -29,7 +29,7 @@ pub enum Call {
     Apply { write: ClientWrite, preface: Preface, durability: Durability, hint_for: Option<NodeId> },
     /// Replies: `Stored`, after a `Report` if the replica has more.
     Merge { object: Vec<u8>, durability: Durability, hint_for: Option<NodeId> },
-    /// Like `Merge`, with the object as a [delta](crate::coordinate::delta) from the stored one.
+    /// Like `Merge`, with the object as a delta from the stored one.
     MergeDelta { delta: Vec<u8>, durability: Durability, hint_for: Option<NodeId> },
     /// Remember to repair the whole partition of `target`. Only within a node. Reply: `Stored`.
     HintPartition { target: NodeId },

@@ -30,7 +30,7 @@ impl Preface {
 pub struct AppliedWrite {
     /// The encoded object for the other replicas to merge.
     pub object: Vec<u8>,
-    /// The object as a [delta](crate::coordinate::delta) from the replica's previous copy.
+    /// The object as a delta from the replica's previous copy.
     pub delta: Option<Vec<u8>>,
     /// Only a blind write has one.
     pub note: Option<OwnedNote>,

@@ -19,7 +19,7 @@ const BYTES_PER_STEP: usize = 16;
 /// Returns the CPU time of the calling thread in microseconds.
 pub type CpuClock = fn() -> u64;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Limits {
     /// A step is an instruction, or as much work of a function.
     pub steps: u64,
@@ -44,31 +44,34 @@ pub enum Stop {
     Refused(String),
 }
 
+#[derive(Default)]
 pub(crate) struct Budget {
-    pub limits: Limits,
+    limits: Cell<Limits>,
     steps: Cell<u64>,
     next_reading: Cell<u64>,
-    started_at: u64,
+    started_at: Cell<u64>,
     stop: RefCell<Option<Stop>>,
 }
 
 impl Budget {
-    pub fn new(limits: Limits) -> Self {
-        Budget {
-            limits,
-            steps: Cell::new(0),
-            next_reading: Cell::new(STEPS_PER_READING),
-            started_at: limits.clock.map_or(0, |read| read()),
-            stop: RefCell::default(),
-        }
+    pub fn start_run(&self, limits: Limits) {
+        self.limits.set(limits);
+        self.steps.set(0);
+        self.next_reading.set(STEPS_PER_READING);
+        self.started_at.set(limits.clock.map_or(0, |read| read()));
+        self.stop.take();
+    }
+
+    pub fn limits(&self) -> Limits {
+        self.limits.get()
     }
 
     pub fn steps(&self) -> u64 {
-        self.steps.get().min(self.limits.steps)
+        self.steps.get().min(self.limits().steps)
     }
 
     pub fn measure_cpu(&self) -> u64 {
-        self.limits.clock.map_or(0, |read| read().saturating_sub(self.started_at))
+        self.limits().clock.map_or(0, |read| read().saturating_sub(self.started_at.get()))
     }
 
     /// Call before the work.
@@ -83,10 +86,10 @@ impl Budget {
     }
 
     fn check_limits(&self) -> mlua::Result<()> {
-        if self.steps.get() > self.limits.steps {
+        if self.steps.get() > self.limits().steps {
             return Err(self.stop(Stop::Steps));
         }
-        if self.measure_cpu() > self.limits.cpu_micros {
+        if self.measure_cpu() > self.limits().cpu_micros {
             return Err(self.stop(Stop::Time));
         }
         self.next_reading.set(self.steps.get() + STEPS_PER_READING);
@@ -95,7 +98,7 @@ impl Budget {
 
     /// For a buffer outside of the interpreter.
     pub fn check_size(&self, bytes: usize) -> mlua::Result<()> {
-        if bytes > self.limits.memory_bytes { Err(self.stop(Stop::Memory)) } else { Ok(()) }
+        if bytes > self.limits().memory_bytes { Err(self.stop(Stop::Memory)) } else { Ok(()) }
     }
 
     /// Extends a buffer outside of the interpreter.
@@ -120,8 +123,9 @@ impl Budget {
     }
 }
 
-pub(crate) fn enforce_limits(lua: &Lua, run: &Rc<Run>, earlier_bytes: usize) -> mlua::Result<()> {
-    let (max_bytes, run) = (earlier_bytes + run.budget.limits.memory_bytes, Rc::clone(run));
+pub(crate) fn enforce_limits(lua: &Lua, run: &Rc<Run>) -> mlua::Result<()> {
+    let (max_bytes, run) =
+        (run.earlier_bytes.get() + run.budget.limits().memory_bytes, Rc::clone(run));
     let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_HOOK);
     let passed = Cell::new(0);
     lua.set_global_hook(triggers, move |lua, _| {

@@ -16,27 +16,32 @@ const PART_STEPS: u64 = 8;
 const VERSION: (&str, f64) = ("7.2.0", 7.0 * 65_536.0 + 2.0 * 256.0);
 const REPL_ALL: f64 = 3.0;
 
-pub(crate) fn build_library(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
-    let run = Rc::clone(run);
-    let index = lua.create_function(move |lua, (library, name): (Table, LuaString)| {
-        let member = match &name.as_bytes()[..] {
-            b"LOG_DEBUG" | b"REPL_NONE" => Value::Number(0.0),
-            b"LOG_VERBOSE" | b"REPL_AOF" => Value::Number(1.0),
-            b"LOG_NOTICE" | b"REPL_REPLICA" | b"REPL_SLAVE" => Value::Number(2.0),
-            b"LOG_WARNING" => Value::Number(3.0),
-            b"REPL_ALL" => Value::Number(REPL_ALL),
-            b"SERVER_NAME" => Value::String(lua.create_string("coronet")?),
-            b"REDIS_VERSION" | b"VALKEY_VERSION" => Value::String(lua.create_string(VERSION.0)?),
-            b"REDIS_VERSION_NUM" | b"VALKEY_VERSION_NUM" => Value::Number(VERSION.1),
-            name => {
-                build_function(lua, name, &run).transpose()?.map_or(Value::Nil, Value::Function)
-            }
-        };
+/// The function that gives a script's table `redis` each member at its first use.
+pub(crate) fn build_index(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Function> {
+    let (run, members) = (Rc::clone(run), lua.create_table()?);
+    lua.create_function(move |lua, (library, name): (Table, LuaString)| {
+        let mut member: Value = members.raw_get(&name)?;
+        if member.is_nil() {
+            member = build_member(lua, &name.as_bytes(), &run)?;
+            members.raw_set(&name, &member)?;
+        }
         library.raw_set(&name, &member).map(|()| member)
-    })?;
-    let library = lua.create_table()?;
-    library.set_metatable(Some(lua.create_table_from([("__index", index)])?))?;
-    Ok(library)
+    })
+}
+
+/// Never a table.
+fn build_member(lua: &Lua, name: &[u8], run: &Rc<Run>) -> mlua::Result<Value> {
+    Ok(match name {
+        b"LOG_DEBUG" | b"REPL_NONE" => Value::Number(0.0),
+        b"LOG_VERBOSE" | b"REPL_AOF" => Value::Number(1.0),
+        b"LOG_NOTICE" | b"REPL_REPLICA" | b"REPL_SLAVE" => Value::Number(2.0),
+        b"LOG_WARNING" => Value::Number(3.0),
+        b"REPL_ALL" => Value::Number(REPL_ALL),
+        b"SERVER_NAME" => Value::String(lua.create_string("coronet")?),
+        b"REDIS_VERSION" | b"VALKEY_VERSION" => Value::String(lua.create_string(VERSION.0)?),
+        b"REDIS_VERSION_NUM" | b"VALKEY_VERSION_NUM" => Value::Number(VERSION.1),
+        name => build_function(lua, name, run).transpose()?.map_or(Value::Nil, Value::Function),
+    })
 }
 
 fn build_function(lua: &Lua, name: &[u8], run: &Rc<Run>) -> Option<mlua::Result<Function>> {
@@ -103,7 +108,8 @@ fn call(lua: &Lua, values: MultiValue, run: &Run) -> mlua::Result<Result<Value, 
     if words.is_empty() {
         return Ok(Err("ERR Please specify at least one argument for this call".to_owned()));
     }
-    let reply = run.host.borrow_mut()(&words).map_err(|text| budget.stop(Stop::Refused(text)))?;
+    let reply = run.host.borrow_mut().as_mut().map_or(Ok(Vec::new()), |host| host(&words));
+    let reply = reply.map_err(|text| budget.stop(Stop::Refused(text)))?;
     budget.spend_on_bytes(reply.len())?;
     match reply.strip_prefix(b"-") {
         Some(text) => Ok(Err(String::from_utf8_lossy(text.trim_ascii_end()).into_owned())),

@@ -195,7 +195,7 @@ pub(crate) fn encode_failure(error: &Value, budget: &Budget) -> mlua::Result<Vec
     let Value::String(text) = error else { return Err(budget.stop(Stop::Depth)) };
     let text = text.as_bytes();
     detect_limit(&text, budget);
-    if text.len() > budget.limits.reply_bytes {
+    if text.len() > budget.limits().reply_bytes {
         return Err(budget.stop(Stop::Reply));
     }
     Ok(encode_error(&text))

@@ -1,19 +1,24 @@
 //! The global names of a script. Each is built at its first use, because most scripts need few.
+//!
+//! Scripts share the functions, which they cannot change, and get their own copy of each table.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{FromLua, Lua, LuaString, StdLib, Table, Value};
+use mlua::{FromLua, Function, Lua, LuaString, StdLib, Table, Value};
 
+use crate::budget::Budget;
 use crate::errors::{build_assert, build_error, describe_error, expose_error, raise_at_caller};
 use crate::{Run, Script, Stop, commands, joins, strings};
 
 /// The functions of the base library that reach nothing outside, and whose work is bounded by memory.
-const PLAIN_NAMES: &str = "_VERSION gcinfo getmetatable ipairs next pairs rawequal rawget rawset \
+const PLAIN_NAMES: &str = "_VERSION getmetatable ipairs next pairs rawequal rawget rawset \
                            select setmetatable tonumber tostring type";
 /// Valkey has these; the last three if it is configured so.
 const MISSING_FUNCTIONS: &str = "load loadstring getfenv setfenv newproxy";
 const MISSING_LIBRARIES: &str = "bit cjson cmsgpack coroutine os struct";
+/// Lua stores equal strings once, so the true count would tell a script which ones earlier scripts have used.
+const REPORTED_KIB: f64 = 1.0;
 
 // Each chunk gets the functions `spend` and `expose`, and sees the whole interpreter.
 const PCALL: &str = "local _, expose = ...
@@ -70,57 +75,129 @@ const TABLE: &str = "local spend = ...
             end)
         end,
     }";
-/// Nothing is freed before the end of the script.
-const COLLECT_GARBAGE: &str = "return function(action)
-        if action == 'count' then return collectgarbage(action) end
-        return action == 'step' or 0
-    end";
 
-pub(crate) fn build_globals(lua: &Lua, script: &Script<'_>, run: &Rc<Run>) -> mlua::Result<Table> {
-    let globals = lua.create_table_with_capacity(0, 8)?;
-    for (name, strings) in [("KEYS", script.keys), ("ARGV", script.arguments)] {
-        let list = lua.create_table_with_capacity(strings.len(), 0)?;
-        for bytes in strings {
-            // Lua hashes only 32 bytes of a string, and compares it with all that agree in those.
-            run.budget.spend_on_bytes(bytes.len())?;
-            list.raw_push(lua.create_string(bytes)?)?;
-        }
-        globals.raw_set(name, list)?;
-    }
-    let run = Rc::clone(run);
-    // Also serves the methods of strings, until their library takes over.
-    let index = lua.create_function(move |lua, (owner, name): (Value, LuaString)| match owner {
-        Value::Table(globals) => {
-            let value = build_global(lua, &globals, &name.to_string_lossy(), &run)?;
-            globals.raw_set(name, &value).map(|()| value)
-        }
-        _ => open_strings(lua, &run)?.raw_get(name),
-    })?;
-    let refuse = lua.create_function(|lua, ()| -> mlua::Result<()> {
-        Err(raise_at_caller(lua, "Attempt to modify a readonly table"))
-    })?;
-    let rules = lua.create_table_from([("__index", index), ("__newindex", refuse)])?;
-    rules.raw_set("__metatable", false)?;
-    lua.set_type_metatable::<LuaString>(Some(rules.clone()));
-    globals.set_metatable(Some(rules))?;
-    Ok(globals)
+/// The largest library is `math`.
+const LIBRARY_MEMBERS: usize = 32;
+/// The place in the registry for the library `string` of the running script.
+const STRINGS_SLOT: &str = "strings";
+
+pub(crate) struct Globals {
+    /// The metatable of the globals of each script, and of strings until it has their library.
+    rules: Table,
 }
 
-fn build_global(lua: &Lua, globals: &Table, name: &str, run: &Rc<Run>) -> mlua::Result<Value> {
-    run.budget.spend_on_bytes(name.len())?;
+impl Globals {
+    pub fn new(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Self> {
+        let shared = Shared {
+            run: Rc::clone(run),
+            values: lua.create_table()?,
+            find_member: commands::build_index(lua, run)?,
+        };
+        let index =
+            lua.create_function(move |lua, (owner, name): (Value, LuaString)| match owner {
+                Value::Table(globals) => {
+                    let value = shared.build_global(lua, &globals, &name.to_string_lossy())?;
+                    globals.raw_set(name, &value).map(|()| value)
+                }
+                _ => shared.open_strings(lua)?.raw_get(name),
+            })?;
+        let refuse = lua.create_function(|lua, ()| -> mlua::Result<()> {
+            Err(raise_at_caller(lua, "Attempt to modify a readonly table"))
+        })?;
+        let rules = lua.create_table_from([("__index", index), ("__newindex", refuse)])?;
+        rules.raw_set("__metatable", false).map(|()| Globals { rules })
+    }
+
+    pub fn build_table(
+        &self,
+        lua: &Lua,
+        script: &Script<'_>,
+        budget: &Budget,
+    ) -> mlua::Result<Table> {
+        let globals = lua.create_table_with_capacity(0, 4)?;
+        for (name, strings) in [("KEYS", script.keys), ("ARGV", script.arguments)] {
+            let list = lua.create_table_with_capacity(strings.len(), 0)?;
+            for bytes in strings {
+                // Lua hashes only 32 bytes of a string, and compares it with all that agree in those.
+                budget.spend_on_bytes(bytes.len())?;
+                list.raw_push(lua.create_string(bytes)?)?;
+            }
+            globals.raw_set(name, list)?;
+        }
+        lua.set_type_metatable::<LuaString>(Some(self.rules.clone()));
+        globals.set_metatable(Some(self.rules.clone())).map(|()| globals)
+    }
+}
+
+/// What an interpreter has built for its scripts so far. No script gets one of these tables.
+struct Shared {
+    run: Rc<Run>,
+    /// By global name.
+    values: Table,
+    find_member: Function,
+}
+
+impl Shared {
+    fn build_global(&self, lua: &Lua, globals: &Table, name: &str) -> mlua::Result<Value> {
+        self.run.budget.spend_on_bytes(name.len())?;
+        match name {
+            "_G" => Ok(Value::Table(globals.clone())),
+            "redis" | "server" => {
+                let library = lua.create_table()?;
+                library.set_metatable(Some(
+                    lua.create_table_from([("__index", &self.find_member)])?,
+                ))?;
+                Ok(Value::Table(library))
+            }
+            "string" => self.open_strings(lua).map(Value::Table),
+            _ => self.copy_value(lua, name),
+        }
+    }
+
+    fn copy_value(&self, lua: &Lua, name: &str) -> mlua::Result<Value> {
+        let mut value: Value = self.values.raw_get(name)?;
+        if value.is_nil() {
+            value = build_value(lua, name, &self.run)?;
+            self.values.raw_set(name, &value)?;
+        }
+        let Value::Table(library) = value else { return Ok(value) };
+        let copy = lua.create_table_with_capacity(0, LIBRARY_MEMBERS)?;
+        library.for_each(|name: Value, member: Value| copy.raw_set(name, member))?;
+        Ok(Value::Table(copy))
+    }
+
+    fn open_strings(&self, lua: &Lua) -> mlua::Result<Table> {
+        if self.run.has_strings.replace(true) {
+            return lua.named_registry_value(STRINGS_SLOT);
+        }
+        let open = || {
+            let library: Table = lua.unpack(self.copy_value(lua, "string")?)?;
+            lua.set_type_metatable::<LuaString>(Some(
+                lua.create_table_from([("__index", &library)])?,
+            ));
+            lua.set_named_registry_value(STRINGS_SLOT, &library).map(|()| library)
+        };
+        // After a failure halfway, strings could have the unbounded functions as their methods.
+        open().map_err(|error| {
+            describe_error(&error, &self.run.budget);
+            self.run.budget.stop(Stop::Depth)
+        })
+    }
+}
+
+fn build_value(lua: &Lua, name: &str, run: &Rc<Run>) -> mlua::Result<Value> {
     let is_among = |names: &str| names.split(' ').any(|known| known == name);
     match name {
-        "redis" | "server" => commands::build_library(lua, run).map(Value::Table),
-        "string" => open_strings(lua, run).map(Value::Table),
+        "string" => strings::open_library(lua, run).map(Value::Table),
         "math" => open_math(lua, run).map(Value::Table),
         "table" => open_tables(lua, run).map(Value::Table),
         "error" => build_error(lua).map(Value::Function),
         "assert" => build_assert(lua).map(Value::Function),
-        "collectgarbage" => run_builtin(lua, COLLECT_GARBAGE, run),
+        "collectgarbage" => build_collector(lua).map(Value::Function),
+        "gcinfo" => lua.create_function(|_, ()| Ok(REPORTED_KIB)).map(Value::Function),
         "pcall" => run_builtin(lua, PCALL, run),
         "xpcall" => run_builtin(lua, XPCALL, run),
         "unpack" => run_builtin(lua, UNPACK, run),
-        "_G" => Ok(Value::Table(globals.clone())),
         _ if is_among(PLAIN_NAMES) => lua.globals().raw_get(name),
         _ if is_among(MISSING_LIBRARIES) => {
             Err(run.budget.stop(Stop::Refused(format!("scripts have no library {name}"))))
@@ -134,6 +211,17 @@ fn build_global(lua: &Lua, globals: &Table, name: &str, run: &Rc<Run>) -> mlua::
             Err(raise_at_caller(lua, &text))
         }
     }
+}
+
+/// Nothing is freed before the end of the script.
+fn build_collector(lua: &Lua) -> mlua::Result<Function> {
+    lua.create_function(|_, action: Value| {
+        Ok(match action.as_string().map(LuaString::as_bytes).as_deref() {
+            Some(b"count") => Value::Number(REPORTED_KIB),
+            Some(b"step") => Value::Boolean(true),
+            _ => Value::Number(0.0),
+        })
+    })
 }
 
 fn run_builtin<T: FromLua>(lua: &Lua, source: &str, run: &Rc<Run>) -> mlua::Result<T> {
@@ -151,31 +239,17 @@ fn open_tables(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     library.raw_set("concat", joins::build_concat(lua, run)?).map(|()| library)
 }
 
-fn open_strings(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
-    run.has_shared_table.set(true);
-    if let Some(open) = lua.globals().raw_get("string")? {
-        return Ok(open);
-    }
-    // After a failure halfway, strings could have the unbounded functions as their methods.
-    strings::open_library(lua, run).map_err(|error| {
-        describe_error(&error, &run.budget);
-        run.budget.stop(Stop::Depth)
-    })
-}
-
 /// The real generator has one state for the whole process.
-fn open_math(lua: &Lua, run: &Run) -> mlua::Result<Table> {
-    run.has_shared_table.set(true);
+fn open_math(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     lua.load_std_libs(StdLib::MATH)?;
     let math: Table = lua.globals().raw_get("math")?;
-    let state = Rc::new(Cell::new(run.seed));
-    let seeded = Rc::clone(&state);
+    let (seeded, run) = (Rc::clone(run), Rc::clone(run));
     let set_seed = move |_: &Lua, seed: f64| {
-        seeded.set(seed.to_bits());
+        seeded.random.set(seed.to_bits());
         Ok(())
     };
     let random = move |lua: &Lua, bounds: (Option<f64>, Option<f64>)| {
-        let share = draw_share(&state);
+        let share = draw_share(&run.random);
         let (low, high) = match bounds {
             (None, _) => return Ok(share),
             (Some(high), None) => (1.0, high.trunc()),

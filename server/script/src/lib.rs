@@ -1,11 +1,11 @@
 //! Runs one Lua script of a Redis client within limits. Decision 0092 has the reasons.
 //!
-//! The runs of a [`Sandbox`] share an interpreter, which never collects garbage. A script sees only
+//! The runs of a [`Sandbox`] share an interpreter, which compiles each text once. A script sees only
 //! what `globals` builds for it, and its key only through its [`Host`] (`commands`). It pays for its work
 //! from a `budget`, also for that of `strings`, their `pattern`s and `joins`. `reply` encodes what it returns.
 //!
 //! Invariants: after a [`Stop`] no further instruction of the script runs; `pcall` cannot catch it.
-//! No table that one script can reach is reachable for another.
+//! No table that one script can reach is reachable for another. Garbage is collected only between runs.
 
 mod budget;
 mod commands;
@@ -19,18 +19,20 @@ mod strings;
 mod tests;
 
 use std::cell::{Cell, RefCell};
+use std::fmt;
 use std::rc::Rc;
 
 use mlua::chunk::ChunkMode;
-use mlua::{Function, Lua, LuaOptions, StdLib, Value};
+use mlua::{Function, Lua, LuaOptions, StdLib, Table, Value};
 
 use budget::Budget;
 pub use budget::{CpuClock, Limits, Stop};
+use globals::Globals;
 
 /// The name of the script in errors, as in Valkey.
 const CHUNK_NAME: &str = "@user_script";
-/// An interpreter with more memory, most of it garbage, runs no further script.
-const MAX_REUSED_BYTES: usize = 128 << 10;
+/// An interpreter with more memory collects its garbage. If half of this is left, a new one takes its place.
+const MAX_REUSED_BYTES: usize = 512 << 10;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Script<'a> {
@@ -58,67 +60,123 @@ pub struct Outcome {
     pub cpu_micros: u64,
 }
 
-/// What the functions of one run share.
+/// What the functions of the running script share.
+#[derive(Default)]
 struct Run {
     budget: Budget,
-    host: RefCell<Host>,
-    seed: u64,
-    /// The script has got a table of which the interpreter has only one.
-    has_shared_table: Cell<bool>,
+    host: RefCell<Option<Host>>,
+    /// The state of `math.random`.
+    random: Cell<u64>,
+    /// The memory of earlier runs, which does not count.
+    earlier_bytes: Cell<usize>,
+    /// The script has got its library `string`.
+    has_strings: Cell<bool>,
 }
 
-/// Runs scripts one after the other. A new interpreter for each would double the time of a short one.
-#[derive(Debug, Default)]
+/// Runs scripts one after the other.
+#[derive(Default)]
 pub struct Sandbox {
-    spare: RefCell<Option<Lua>>,
+    run: Rc<Run>,
+    spare: RefCell<Option<Interpreter>>,
+}
+
+impl fmt::Debug for Sandbox {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sandbox").finish_non_exhaustive()
+    }
 }
 
 impl Sandbox {
     pub fn run_script(&self, script: &Script<'_>, limits: Limits, host: Host) -> Outcome {
-        let (budget, has_shared_table) = (Budget::new(limits), Cell::new(false));
-        let run = Rc::new(Run { budget, host: host.into(), seed: script.seed, has_shared_table });
-        let lua = self
-            .spare
-            .take()
-            .map_or_else(|| Lua::new_with(StdLib::NONE, LuaOptions::default()), Ok);
-        let measure_memory = || lua.as_ref().map_or(0, Lua::used_memory);
-        let before = measure_memory();
-        let reply = lua.clone().and_then(|lua| evaluate(&lua, script, &run));
-        let after = measure_memory();
-        let is_reusable = reply.is_ok()
-            && run.budget.check_running().is_ok()
-            && !run.has_shared_table.get()
-            && after <= MAX_REUSED_BYTES;
+        let run = &self.run;
+        run.budget.start_run(limits);
+        run.host.replace(Some(host));
+        run.random.set(script.seed);
+        run.has_strings.set(false);
+        let interpreter = self.spare.take().map_or_else(|| Interpreter::new(run), Ok);
+        let measure_memory = || interpreter.as_ref().map_or(0, |it| it.lua.used_memory());
+        run.earlier_bytes.set(measure_memory());
+        let reply =
+            interpreter.as_ref().map_err(Clone::clone).and_then(|it| it.evaluate(script, run));
+        let memory_bytes = measure_memory().saturating_sub(run.earlier_bytes.get());
+        let is_reusable = reply.is_ok() && run.budget.check_running().is_ok();
         let reply = reply.unwrap_or_else(|error| {
             let text = errors::describe_error(&error, &run.budget);
             reply::encode_error(format!("ERR {text}").as_bytes())
         });
-        self.spare.replace(lua.ok().filter(|_| is_reusable));
-        Outcome {
+        run.host.take();
+        let outcome = Outcome {
             reply: run.budget.take_stop().map_or(Ok(reply), Err),
             steps: run.budget.steps(),
-            memory_bytes: after.saturating_sub(before),
+            memory_bytes,
             cpu_micros: run.budget.measure_cpu(),
-        }
+        };
+        self.spare.replace(interpreter.ok().filter(|it| is_reusable && it.make_room()));
+        outcome
     }
 }
 
-fn evaluate(lua: &Lua, script: &Script<'_>, run: &Rc<Run>) -> mlua::Result<Vec<u8>> {
-    lua.gc_stop();
-    // The memory and the limit of earlier runs do not count.
-    let earlier_bytes = lua.used_memory();
-    lua.set_memory_limit(0)?;
-    let globals = globals::build_globals(lua, script, run)?;
-    let (xpcall, handler) = (lua.globals().raw_get("xpcall")?, errors::build_handler(lua, run)?);
-    budget::enforce_limits(lua, run, earlier_bytes)?;
-    let chunk = lua.load(script.source).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
-    let main = chunk.set_environment(globals).into_function()?;
-    if script.is_check {
-        return Ok(format!("$40\r\n{}\r\n", compute_sha(script.source)).into_bytes());
+struct Interpreter {
+    globals: Globals,
+    xpcall: Function,
+    handler: Function,
+    /// The main function of each text. Lua has room for few references outside of its tables.
+    compiled: Table,
+    no_globals: Table,
+    lua: Lua,
+}
+
+impl Interpreter {
+    fn new(run: &Rc<Run>) -> mlua::Result<Self> {
+        let lua = Lua::new_with(StdLib::NONE, LuaOptions::default())?;
+        lua.gc_stop();
+        Ok(Interpreter {
+            globals: Globals::new(&lua, run)?,
+            xpcall: lua.globals().raw_get("xpcall")?,
+            handler: errors::build_handler(&lua, run)?,
+            compiled: lua.create_table()?,
+            no_globals: lua.create_table()?,
+            lua,
+        })
     }
-    match Function::call::<(bool, Value)>(&xpcall, (main, handler))? {
-        (true, value) => reply::encode_value(&value, script.is_resp3, &run.budget),
-        (false, error) => errors::encode_failure(&error, &run.budget),
+
+    fn evaluate(&self, script: &Script<'_>, run: &Rc<Run>) -> mlua::Result<Vec<u8>> {
+        let globals = self.globals.build_table(&self.lua, script, &run.budget)?;
+        budget::enforce_limits(&self.lua, run)?;
+        let main = self.compile(script.source)?;
+        if script.is_check {
+            return Ok(format!("$40\r\n{}\r\n", compute_sha(script.source)).into_bytes());
+        }
+        main.set_environment(globals)?;
+        let result = self.xpcall.call::<(bool, Value)>((&main, &self.handler))?;
+        // Otherwise the function would keep the values of this run alive.
+        main.set_environment(self.no_globals.clone())?;
+        match result {
+            (true, value) => reply::encode_value(&value, script.is_resp3, &run.budget),
+            (false, error) => errors::encode_failure(&error, &run.budget),
+        }
+    }
+
+    fn compile(&self, source: &[u8]) -> mlua::Result<Function> {
+        let text = self.lua.create_string(source)?;
+        if let Some(main) = self.compiled.raw_get(&text)? {
+            return Ok(main);
+        }
+        let chunk = self.lua.load(source).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
+        let main = chunk.into_function()?;
+        self.compiled.raw_set(text, &main).map(|()| main)
+    }
+
+    /// Returns whether the interpreter can run the next script.
+    fn make_room(&self) -> bool {
+        let collect = || {
+            let is_collected = self.lua.gc_collect().is_ok();
+            // A collection starts the collector again.
+            self.lua.gc_stop();
+            is_collected && self.lua.used_memory() <= MAX_REUSED_BYTES / 2
+        };
+        self.lua.set_memory_limit(0).is_ok()
+            && (self.lua.used_memory() <= MAX_REUSED_BYTES || collect())
     }
 }
 

@@ -68,7 +68,7 @@ impl Encoder<'_> {
             _ if self.is_resp3 => self.write_head(b'_', ""),
             _ => self.write_head(b'$', -1),
         }
-        let fits = self.out.len() <= self.budget.limits.reply_bytes;
+        let fits = self.out.len() <= self.budget.limits().reply_bytes;
         if fits { Ok(()) } else { Err(self.budget.stop(Stop::Reply)) }
     }
 

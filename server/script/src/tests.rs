@@ -56,13 +56,69 @@ fn script_leaves_nothing_in_any_table_for_the_next_one() {
 }
 
 #[test]
+fn script_that_ran_before_is_not_compiled_again() {
+    let sandbox = Sandbox::default();
+    let branches =
+        String::from_iter((0..100).map(|it| format!("if ARGV[1] == 'a{it}' then return 1 end ")));
+    let source = branches + "return ('%d'):format(math.floor(#table.concat({1, 2})))";
+    let script = Script { source: source.as_bytes(), ..Script::default() };
+    let bytes = Vec::from_iter((0..1000).map(|_| {
+        let outcome = sandbox.run_script(&script, LIMITS, Box::new(|_| Ok(Vec::new())));
+        assert_eq!(outcome.reply.unwrap(), b"$1\r\n2\r\n");
+        outcome.memory_bytes
+    }));
+    assert!(bytes[1..].iter().all(|later| *later < bytes[0] / 3), "{bytes:?}");
+    assert!(bytes.iter().sum::<usize>() > 2 * MAX_REUSED_BYTES);
+}
+
+#[test]
+fn script_leaves_no_function_or_setting_for_the_next_one() {
+    let probe = "return {('a'):upper(), string.rep('b', 2), math.floor(2.5), math.random(1e9), \
+        redis.sha1hex(''), redis.LOG_WARNING, table.getn({1}), type(pcall(error)), gcinfo() < 99}";
+    let expected = run_in(&Sandbox::default(), probe, LIMITS).unwrap();
+    assert!(expected.starts_with("*9"), "{expected}");
+    let sandbox = Sandbox::default();
+    for change in [
+        "string.upper, string.rep, math.floor, table.getn = nil",
+        "local _ = string getmetatable('').__index = {upper = type}",
+        "local _ = ('').len getmetatable('').__index.upper = type",
+        "redis.sha1hex = type getmetatable(redis).__index = type",
+        "rawset(_G, 'pcall', 1) rawset(_G, 'type', 1)",
+        "math.randomseed(7) math.random()",
+        "local _ = ('a'):rep(2e5)",
+    ] {
+        assert_eq!(run_in(&sandbox, change, LIMITS).unwrap(), "$-1\r\n", "{change}");
+        assert!(sandbox.spare.borrow().is_some());
+        assert_eq!(run_in(&sandbox, probe, LIMITS).unwrap(), expected, "{change}");
+    }
+}
+
+#[test]
+fn count_of_memory_tells_nothing_about_earlier_scripts() {
+    let sandbox = Sandbox::default();
+    let probe = "local _ = ('secret'):rep(1000) return {collectgarbage('count'), gcinfo()}";
+    let [first, second] = [(); 2].map(|()| run_in(&sandbox, probe, LIMITS).unwrap());
+    assert!(first.starts_with("*2") && first == second, "{first} {second}");
+}
+
+#[test]
+fn compiled_scripts_are_bounded() {
+    let sandbox = Sandbox::default();
+    for number in 0..2000 {
+        let source = format!("local _ = '{number:0>999}' return {number}");
+        assert_eq!(run_in(&sandbox, &source, LIMITS).unwrap(), format!(":{number}\r\n"));
+        assert!(sandbox.spare.borrow().iter().all(|it| it.lua.used_memory() <= MAX_REUSED_BYTES));
+    }
+}
+
+#[test]
 fn garbage_of_earlier_scripts_is_bounded_and_takes_nothing_from_the_limit() {
     let sandbox = Sandbox::default();
     let limits = Limits { memory_bytes: 32 << 10, ..LIMITS };
-    for _ in 0..50 {
+    for _ in 0..200 {
         let reply = run_in(&sandbox, "for _ = 1, 200 do local _ = {} end return 1", limits);
         assert_eq!(reply.unwrap(), ":1\r\n");
-        assert!(sandbox.spare.borrow().iter().all(|lua| lua.used_memory() <= MAX_REUSED_BYTES));
+        assert!(sandbox.spare.borrow().iter().all(|it| it.lua.used_memory() <= MAX_REUSED_BYTES));
     }
     assert_eq!(run_in(&sandbox, "for _ = 1, 999 do local _ = {} end", limits), Err(Stop::Memory));
 }

@@ -3,24 +3,22 @@
 //! A script cannot be paused, so long ones could keep a core from its other work. They therefore add
 //! to a *debt*, which time pays off. While it is too high, a script that turns out long is "busy".
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use coronet_front_end::describe_error;
 use coronet_front_end::script::{ScriptHost, describe_script_refusal};
 use coronet_net::ErrorCode;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::{
-    Interpreter, ScriptAccess, ScriptCall, ScriptForm, ScriptInput, ScriptResult, ScriptRunner,
+    ScriptAccess, ScriptCall, ScriptForm, ScriptInput, ScriptResult, ScriptRunner,
 };
 use coronet_ring::key_hash;
 use coronet_script::{CpuClock, Limits, Outcome, Sandbox, Script, Stop};
 
 use crate::node::NodeEnv;
 
-/// Both grow with the bytes of the call and its key's object: see [`CoreInterpreter::extend_limits`].
+/// Both grow with the bytes of the call and its key's object: see [`Interpreter::extend_limits`].
 const LONG: Limits = Limits {
     steps: 1_000_000,
     memory_bytes: 8 << 20,
@@ -51,29 +49,14 @@ const IMPOSSIBLE_DEBT_MICROS: u64 = 10_000_000;
 const MALFORMED: &str = "FAILED ERR a step of the transaction is malformed: report this bug";
 
 #[derive(Debug)]
-struct CoreInterpreter {
-    clock: Option<CpuClock>,
-    /// Microseconds since the Unix epoch. Atomic only because `Ballots` is `Send`.
-    paid_off_at: AtomicU64,
-}
-
-pub(super) fn new_interpreter(env: &impl NodeEnv) -> Arc<dyn Interpreter> {
-    Arc::new(CoreInterpreter { clock: env.cpu_clock(), paid_off_at: AtomicU64::new(0) })
-}
-
-impl Interpreter for CoreInterpreter {
-    fn start_round(&self) -> Box<dyn ScriptRunner + '_> {
-        Box::new(RoundRunner { core: self, sandbox: Sandbox::default() })
-    }
-}
-
-#[derive(Debug)]
-struct RoundRunner<'a> {
-    core: &'a CoreInterpreter,
+pub(super) struct Interpreter {
     sandbox: Sandbox,
+    clock: Option<CpuClock>,
+    /// Microseconds since the Unix epoch.
+    paid_off_at: Cell<u64>,
 }
 
-impl ScriptRunner for RoundRunner<'_> {
+impl ScriptRunner for Interpreter {
     fn run(&self, call: &ScriptCall<'_>, input: ScriptInput) -> ScriptResult {
         match call.form {
             ScriptForm::Transaction => self.run_transaction(call, input),
@@ -82,10 +65,18 @@ impl ScriptRunner for RoundRunner<'_> {
     }
 }
 
-impl RoundRunner<'_> {
+impl Interpreter {
+    pub(super) fn new(env: &impl NodeEnv) -> Self {
+        Interpreter {
+            sandbox: Sandbox::default(),
+            clock: env.cpu_clock(),
+            paid_off_at: Cell::new(0),
+        }
+    }
+
     /// The steps together have the time and the reply of one long script. If one is refused, all are.
     fn run_transaction(&self, call: &ScriptCall<'_>, mut input: ScriptInput) -> ScriptResult {
-        let limits = self.core.extend_limits(LONG, input.bytes);
+        let limits = self.extend_limits(LONG, input.bytes);
         let mut reply = format!("*{}\r\n", call.arguments.len()).into_bytes();
         let (mut has_expiry, mut total_micros) = (false, 0);
         for step in &call.arguments {
@@ -138,19 +129,19 @@ impl RoundRunner<'_> {
 
     fn run_lua(&self, call: &ScriptCall<'_>, input: ScriptInput) -> (ScriptResult, u64) {
         let ScriptInput { now, seed, .. } = input;
-        let debt = self.core.paid_off_at.load(Ordering::Relaxed).saturating_sub(now);
+        let debt = self.paid_off_at.get().saturating_sub(now);
         let debt = if debt < IMPOSSIBLE_DEBT_MICROS { debt } else { 0 };
         let is_busy = debt > MAX_DEBT_MICROS;
         if is_busy && call.source.len() > MAX_SHORT_SOURCE_BYTES {
             return (refuse(&describe_busy()), 0);
         }
-        let [short, long] = [SHORT, LONG].map(|it| self.core.extend_limits(it, input.bytes));
+        let [short, long] = [SHORT, LONG].map(|it| self.extend_limits(it, input.bytes));
         let limits = if is_busy { short } else { long };
         let host = ScriptHost::new(call, input, long.reply_bytes);
         let host = Rc::new(RefCell::new(host));
         let outcome = run_call(&self.sandbox, call, limits, seed, Rc::clone(&host));
         if let Some(cost) = estimate_cost(&outcome, &short).filter(|_| !is_busy) {
-            self.core.paid_off_at.store(now + debt + cost * DEBT_PER_MICRO, Ordering::Relaxed);
+            self.paid_off_at.set(now + debt + cost * DEBT_PER_MICRO);
         }
         let ScriptHost { draft, has_expiry, .. } = &mut *host.borrow_mut();
         let draft = Some(std::mem::take(draft));
@@ -167,9 +158,7 @@ impl RoundRunner<'_> {
         };
         (result, micros)
     }
-}
 
-impl CoreInterpreter {
     /// Any value that can be stored can also be read, compared and returned.
     fn extend_limits(&self, limits: Limits, bytes: usize) -> Limits {
         Limits {

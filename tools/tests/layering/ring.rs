@@ -8,8 +8,8 @@ use super::components::{Source, read_crate};
 const MODEL_ORDER: &str = "bytes hash ids extensions keyspace options causality leaves placement \
     topology feed conditional";
 /// Begins with what `ring` exports of `ring/model`.
-const RING_ORDER: &str = "coronet_model placement quorum keyspace region topology gossip upgrade \
-    time collection rpc feed coordinate consensus anti_entropy migrate";
+const RING_ORDER: &str = "coronet_model causality placement quorum keyspace region topology gossip \
+    upgrade time collection rpc feed coordinate consensus anti_entropy migrate";
 
 fn find_layer(order: &str, path: &str) -> usize {
     let module = path.split("::").next();

@@ -2,7 +2,6 @@
 
 use coronet_net::codec::{Cursor, CursorError};
 use coronet_ring::collection::forgotten::{Coverage, ForgottenDots};
-use coronet_ring::coordinate::delta::{apply_delta, encode_delta};
 use coronet_ring::leaves::{compute_contribution, compute_digest, leaf_of};
 use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::{
@@ -81,14 +80,6 @@ fn sums_and_digests_have_fixed_bytes() {
     pin_bytes("derived.leaf_sum", &compute_contribution(hash, Some(&object)).to_le_bytes());
     pin_bytes("derived.repair_digest", &compute_digest(hash, &object, 20).to_le_bytes());
     pin_bytes("derived.read_digest", &hash_object(&object).to_le_bytes());
-}
-
-#[test]
-fn delta_has_fixed_bytes() {
-    let base: Vec<_> = (0..1024_u16).flat_map(u16::to_le_bytes).collect();
-    let object = [b"start", &base[64..], b"end"].concat();
-    let delta = pin_bytes("object_delta", &encode_delta(&base, &object).unwrap());
-    assert_eq!(apply_delta(&base, &delta), Some(object));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use coronet_ring::Expiry;
 use coronet_ring::consensus::{
     Action, Batch, BatchStep, Condition, ConditionalWrite, Draft, StepError,
 };
-use coronet_ring::data_types::MutationError;
+use coronet_ring::data_types::{MutationError, Outline};
 use coronet_wire::codec::{
     ConditionalReply, DecodeError, GetReply, PutBody, PutReply, ReplySibling,
 };
@@ -15,7 +15,9 @@ use coronet_wire::{Op, Quorum, ReplyFrame, Status, TypedValue};
 
 use super::arguments::INTEGER_ERROR;
 use super::command::{NewExpiry, ReadReply, Timeout, Update};
-use super::data_types::{OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, measure_value, name_type};
+use super::data_types::{
+    OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, measure_value, name_type, read_outline,
+};
 use super::rename::NO_KEY_ERROR;
 use super::reply::Encoder;
 use super::requests::Requests;
@@ -148,7 +150,7 @@ impl AtomicWrite {
 }
 
 fn is_collection(sibling: &ReplySibling<'_>) -> bool {
-    sibling.decode_typed_value().is_some_and(|value| value.to_bytes().is_none())
+    read_outline(sibling, Outline::NO_BYTES).is_some_and(|outline| outline.is_collection())
 }
 
 /// A command of a transaction on one key.
@@ -350,20 +352,12 @@ pub(super) fn start_draft(found: &GetReply<'_>) -> Draft {
     Draft::new(value, newest.expiry, found.iter().any(|sibling| !sibling.typed))
 }
 
-/// Negative positions count from the end.
-fn cut_range(bytes: &[u8], first: i64, last: i64) -> &[u8] {
-    if last < first && first < 0 {
-        return &[];
-    }
-    let len = bytes.len() as i64;
-    let [first, last] = [first, last].map(|at| if at < 0 { (at + len).max(0) } else { at });
-    bytes.get(first as usize..(last.min(len - 1) + 1) as usize).unwrap_or_default()
-}
-
 pub(super) fn write_property(reply: ReadReply, draft: &Draft, now: u64, encoder: &mut Encoder<'_>) {
     let expiry = draft.value().map(|_| draft.expiry());
     match (reply, draft.value().map(TypedValue::to_bytes)) {
-        (ReadReply::Type, _) => encoder.write_simple(draft.value().map_or("none", name_type)),
+        (ReadReply::Type, _) => {
+            encoder.write_simple(draft.value().map(TypedValue::data_type).map_or("none", name_type))
+        }
         (ReadReply::TimeToLive(unit), _) => write_expiry(expiry, now, unit, encoder),
         (ReadReply::ExpiryTime(unit), _) => write_expiry(expiry, 0, unit, encoder),
         (ReadReply::Size(key_bytes), _) => match draft.value() {
@@ -375,7 +369,9 @@ pub(super) fn write_property(reply: ReadReply, draft: &Draft, now: u64, encoder:
         (_, Some(None)) | (ReadReply::Siblings, _) => encoder.write_error(WRONG_TYPE_ERROR),
         (ReadReply::Value, string) => encoder.write_optional(string.flatten().as_deref()),
         (ReadReply::Range(first, last), string) => {
-            encoder.write_bulk(cut_range(&string.flatten().unwrap_or_default(), first, last));
+            encoder.write_bulk(
+                &Outline::of_bytes(&string.flatten().unwrap_or_default(), first..=last).bytes,
+            );
         }
         (ReadReply::Length, string) => {
             encoder.write_integer(string.flatten().map_or(0, |bytes| bytes.len() as i64));

@@ -1,6 +1,9 @@
 //! A decoded Redis command: the operation that the node executes.
 
+use std::ops::RangeInclusive;
+
 use coronet_ring::Expiry;
+use coronet_ring::data_types::Outline;
 use coronet_wire::Quorum;
 
 use super::atomic::{AtomicWrite, BatchTask, WriteReply};
@@ -26,6 +29,21 @@ pub(super) enum ReadReply {
     Presence,
     /// All siblings with their causal context.
     Siblings,
+}
+
+impl ReadReply {
+    /// The bytes that the reply needs beside the outline of the value; `None` if it needs the value.
+    pub(super) fn find_range(self) -> Option<RangeInclusive<i64>> {
+        match self {
+            Self::Value | Self::Size(_) | Self::Siblings => None,
+            Self::Range(first, last) => Some(first..=last),
+            Self::Length
+            | Self::Type
+            | Self::TimeToLive(_)
+            | Self::ExpiryTime(_)
+            | Self::Presence => Some(Outline::NO_BYTES),
+        }
+    }
 }
 
 /// The expiry that a command asks for.

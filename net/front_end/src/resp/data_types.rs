@@ -1,10 +1,11 @@
 //! Commands for counters, sets and hashes. A hash is a map of registers and counters.
 
-use std::borrow::Cow;
+use std::borrow::{Borrow, Cow};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use coronet_ring::consensus::{Action, Condition};
-use coronet_ring::data_types::{DataType, Selection};
+use coronet_ring::data_types::{DataType, Elements, Outline, Selection};
 use coronet_wire::codec::{GetReply, ReplySibling};
 use coronet_wire::{Mutation, TypedValue};
 
@@ -138,37 +139,67 @@ impl Query {
                 HashQuery::Contains(name) | HashQuery::Field(name) | HashQuery::Length(name),
             ) => Selection::encode(DataType::Map, [name]),
             Self::Hash(HashQuery::EachField(names)) => Selection::encode(DataType::Map, names),
+            Self::Set(SetQuery::Count) | Self::Hash(HashQuery::Count) => {
+                Selection::encode_outline(Outline::NO_BYTES).to_vec()
+            }
+            Self::Set(SetQuery::Sample(sample)) => sample.encode_selection(0),
             Self::Set(_) | Self::Hash(_) => Vec::new(),
         }
     }
 
     pub(super) fn write_found(&self, found: &GetReply<'_>, encoder: &mut Encoder<'_>) {
-        match find_newest_sibling(found).map(|newest| newest.decode_typed_value()) {
-            Some(None) => encoder.write_error(WRONG_TYPE_ERROR),
-            value => self.write_reply(value.flatten().as_ref(), encoder),
+        let Some(newest) = find_newest_sibling(found) else {
+            return self.write_reply(None, encoder);
+        };
+        let counted = match self {
+            Self::Set(SetQuery::Count) => Some(DataType::Set),
+            Self::Hash(HashQuery::Count) => Some(DataType::Map),
+            Self::Set(_) | Self::Hash(_) => None,
+        };
+        if counted.is_some() {
+            return match read_outline(&newest, Outline::NO_BYTES)
+                .filter(|it| it.data_type == counted)
+            {
+                Some(outline) => encoder.write_integer(outline.size.cast_signed()),
+                None => encoder.write_error(WRONG_TYPE_ERROR),
+            };
+        }
+        match (self, newest.typed.then(|| Elements::decode(newest.value)).flatten()) {
+            (Self::Set(query), Some(Elements::Set(members))) => {
+                query.write_reply(&members, encoder)
+            }
+            (Self::Hash(query), Some(Elements::Map(fields))) => {
+                query.write_reply(&fields, |bytes| bytes.as_deref().map(Cow::from), encoder)
+            }
+            _ => encoder.write_error(WRONG_TYPE_ERROR),
         }
     }
 
     pub(super) fn write_reply(&self, value: Option<&TypedValue>, encoder: &mut Encoder<'_>) {
-        let start = encoder.out.len();
-        let mut result = Ok(());
         match (self, value) {
-            (Self::Set(query), None) => query.write_reply(&BTreeSet::new(), encoder),
+            (Self::Set(query), None) => query.write_reply(&BTreeSet::<Vec<u8>>::new(), encoder),
             (Self::Set(query), Some(TypedValue::Set(members))) => {
                 query.write_reply(members, encoder)
             }
-            (Self::Hash(query), None) => result = query.write_reply(&BTreeMap::new(), encoder),
-            (Self::Hash(query), Some(TypedValue::Map(fields))) => {
-                result = query.write_reply(fields, encoder);
+            (Self::Hash(query), None) => {
+                query.write_reply(&BTreeMap::<Vec<u8>, _>::new(), TypedValue::to_bytes, encoder)
             }
-            _ => result = Err(WRONG_TYPE_ERROR.to_owned()),
-        }
-        if let Err(error) = result {
-            encoder.out.truncate(start);
-            encoder.write_error(&error);
+            (Self::Hash(query), Some(TypedValue::Map(fields))) => {
+                query.write_reply(fields, TypedValue::to_bytes, encoder)
+            }
+            _ => encoder.write_error(WRONG_TYPE_ERROR),
         }
     }
 }
+
+/// A member, or the name of a field. A draft owns it, and a reply of the node lends it.
+pub(super) trait Name: Borrow<[u8]> + AsRef<[u8]> + Ord {}
+
+impl Name for Vec<u8> {}
+impl Name for &[u8] {}
+
+/// Returns the bytes of a field, or `None` for a nested set or map.
+type ReadField<V> = for<'a> fn(&'a V) -> Option<Cow<'a, [u8]>>;
 
 /// The whole value was read, so one reply has all of it, as for a small value in Redis.
 fn start_scan_reply(len: usize, encoder: &mut Encoder<'_>) {
@@ -178,48 +209,68 @@ fn start_scan_reply(len: usize, encoder: &mut Encoder<'_>) {
 }
 
 impl SetQuery {
-    fn write_reply(&self, members: &BTreeSet<Vec<u8>>, encoder: &mut Encoder<'_>) {
+    fn write_reply(&self, members: &BTreeSet<impl Name>, encoder: &mut Encoder<'_>) {
         match self {
             SetQuery::Members => {
                 encoder.write_set(members.len());
-                members.iter().for_each(|member| encoder.write_bulk(member));
+                members.iter().for_each(|member| encoder.write_bulk(member.as_ref()));
             }
             SetQuery::NoMembers => encoder.write_set(0),
             SetQuery::Count => encoder.write_integer(members.len() as i64),
-            SetQuery::Contains(member) => encoder.write_integer(members.contains(member).into()),
+            SetQuery::Contains(member) => {
+                encoder.write_integer(members.contains(&member[..]).into())
+            }
             SetQuery::ContainsEach(names) => {
                 encoder.write_array(names.len());
-                names.iter().for_each(|name| encoder.write_integer(members.contains(name).into()));
+                names
+                    .iter()
+                    .for_each(|name| encoder.write_integer(members.contains(&name[..]).into()));
             }
             SetQuery::Sample(sample) => sample.write_reply(members, encoder),
             SetQuery::Scan { pattern } => {
-                let found = Vec::from_iter(members.iter().filter(|it| glob::is_match(pattern, it)));
+                let found = Vec::from_iter(
+                    members.iter().filter(|it| glob::is_match(pattern, it.as_ref())),
+                );
                 start_scan_reply(found.len(), encoder);
-                found.iter().for_each(|member| encoder.write_bulk(member));
+                found.iter().for_each(|member| encoder.write_bulk(member.as_ref()));
             }
         }
     }
 }
 
 impl HashQuery {
-    /// After an error the caller discards what was written.
-    fn write_reply(
+    fn write_reply<V>(
         &self,
-        fields: &BTreeMap<Vec<u8>, TypedValue>,
+        fields: &BTreeMap<impl Name, V>,
+        to_bytes: ReadField<V>,
+        encoder: &mut Encoder<'_>,
+    ) {
+        let start = encoder.out.len();
+        if let Err(error) = self.try_write_reply(fields, to_bytes, encoder) {
+            encoder.out.truncate(start);
+            encoder.write_error(&error);
+        }
+    }
+
+    fn try_write_reply<'a, V>(
+        &self,
+        fields: &'a BTreeMap<impl Name, V>,
+        to_bytes: ReadField<V>,
         encoder: &mut Encoder<'_>,
     ) -> Result<(), String> {
+        let read_field = |value: &'a V| to_bytes(value).ok_or(WRONG_TYPE_ERROR);
         let find_field = |name: &[u8]| fields.get(name).map(read_field).transpose();
         match self {
             HashQuery::Fields => {
                 encoder.write_map(fields.len());
                 for (name, value) in fields {
-                    encoder.write_bulk(name);
+                    encoder.write_bulk(name.as_ref());
                     encoder.write_bulk(&read_field(value)?);
                 }
             }
             HashQuery::Names => {
                 encoder.write_array(fields.len());
-                fields.keys().for_each(|name| encoder.write_bulk(name));
+                fields.keys().for_each(|name| encoder.write_bulk(name.as_ref()));
             }
             HashQuery::Values => {
                 encoder.write_array(fields.len());
@@ -228,7 +279,9 @@ impl HashQuery {
                 }
             }
             HashQuery::Count => encoder.write_integer(fields.len() as i64),
-            HashQuery::Contains(name) => encoder.write_integer(fields.contains_key(name).into()),
+            HashQuery::Contains(name) => {
+                encoder.write_integer(fields.contains_key(&name[..]).into())
+            }
             HashQuery::Field(name) => encoder.write_optional(find_field(name)?.as_deref()),
             HashQuery::Length(name) => {
                 encoder.write_integer(find_field(name)?.map_or(0, |value| value.len() as i64));
@@ -245,11 +298,12 @@ impl HashQuery {
                 values.iter().for_each(|value| encoder.write_optional(value.as_deref()));
             }
             HashQuery::Scan { pattern, has_values } => {
-                let found =
-                    Vec::from_iter(fields.iter().filter(|it| glob::is_match(pattern, it.0)));
+                let found = Vec::from_iter(
+                    fields.iter().filter(|it| glob::is_match(pattern, it.0.as_ref())),
+                );
                 start_scan_reply(found.len() * (1 + usize::from(*has_values)), encoder);
                 for (name, value) in found {
-                    encoder.write_bulk(name);
+                    encoder.write_bulk(name.as_ref());
                     if *has_values {
                         encoder.write_bulk(&read_field(value)?);
                     }
@@ -260,8 +314,15 @@ impl HashQuery {
     }
 }
 
-fn read_field(value: &TypedValue) -> Result<Cow<'_, [u8]>, &'static str> {
-    value.to_bytes().ok_or(WRONG_TYPE_ERROR)
+/// The same whether or not the node has cut it. `None` for a data type of a later version.
+pub(super) fn read_outline<'a>(
+    sibling: &ReplySibling<'a>,
+    range: RangeInclusive<i64>,
+) -> Option<Outline<'a>> {
+    match sibling.typed {
+        true => Outline::of_typed(sibling.value, range),
+        false => Some(Outline::of_bytes(sibling.value, range)),
+    }
 }
 
 /// What GET returns; `None` for a set or a map.
@@ -285,13 +346,13 @@ pub(super) fn measure_value(value: &TypedValue) -> usize {
 }
 
 pub(super) fn describe_type(sibling: &ReplySibling<'_>) -> &'static str {
-    sibling.decode_typed_value().as_ref().map_or("string", name_type)
+    read_outline(sibling, Outline::NO_BYTES).and_then(|it| it.data_type).map_or("string", name_type)
 }
 
-pub(super) fn name_type(value: &TypedValue) -> &'static str {
-    match value {
-        TypedValue::Set(_) => "set",
-        TypedValue::Map(_) => "hash",
-        TypedValue::Counter(_) | TypedValue::Register(_) => "string",
+pub(super) fn name_type(data_type: DataType) -> &'static str {
+    match data_type {
+        DataType::Set => "set",
+        DataType::Map => "hash",
+        DataType::Counter | DataType::Register => "string",
     }
 }

@@ -1,6 +1,9 @@
 //! Builds the requests of Redis commands.
 
+use std::ops::RangeInclusive;
+
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
+use coronet_ring::data_types::Selection;
 use coronet_ring::{Expiry, KeyspaceId};
 use coronet_wire::codec::{DeleteBody, PutBody, Request, SelectiveGet};
 use coronet_wire::{Op, Quorum, RequestFlags, RequestHeader};
@@ -38,11 +41,16 @@ impl Requests<'_> {
         self.to_node.push(&header, None, &request);
     }
 
-    /// Reads each key with the id of its position, except for the empty one.
-    pub(super) fn send_gets(&mut self, first_id: u64, keys: &[&[u8]]) {
+    /// Reads at least the selection of each key, with the id of its position, except for the empty key.
+    pub(super) fn send_gets(&mut self, first_id: u64, keys: &[&[u8]], selection: &[u8]) {
         for (id, key) in (first_id..).zip(keys).filter(|(_, key)| !key.is_empty()) {
-            self.send_get(id, key, Quorum::DEFAULT);
+            self.send_selective_get(id, key, selection);
         }
+    }
+
+    /// Reads at least the outline of a value, with these bytes.
+    pub(super) fn send_outline_get(&mut self, id: u64, key: &[u8], range: RangeInclusive<i64>) {
+        self.send_selective_get(id, key, &Selection::encode_outline(range));
     }
 
     /// Drops the requests that the node has not taken yet of the command with the request `id`.
@@ -54,7 +62,7 @@ impl Requests<'_> {
         before - self.to_node.len()
     }
 
-    /// Reads at least the selected members or fields; with an empty selection, all.
+    /// Reads at least the selection; if that is empty, the whole value.
     pub(super) fn send_selective_get(&mut self, id: u64, key: &[u8], selection: &[u8]) {
         let mut header = self.build_header(Op::Get, id);
         let is_selective = SelectiveGet { key, selection }.has_valid_size();

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use coronet_ring::data_types::Selection;
 use coronet_ring::key_hash;
 
 use super::arguments::{Arguments, SYNTAX_ERROR};
+use super::data_types::Name;
 use super::reply::Encoder;
 
 /// A negative count repeats members, so only these bound the reply.
@@ -28,14 +30,21 @@ impl Sample {
         Ok(Sample { count, seed: 0 })
     }
 
+    /// Lets the node draw the members, and `spare` more. Empty if members may repeat.
+    pub(super) fn encode_selection(self, spare: u32) -> Vec<u8> {
+        let count =
+            u32::try_from(self.count.unwrap_or(1)).ok().and_then(|it| it.checked_add(spare));
+        count.map_or_else(Vec::new, |count| Selection::encode_sample(count.max(1), self.seed))
+    }
+
     fn draw_below(self, turn: usize, limit: usize) -> usize {
         let hash = key_hash([self.seed, turn as u64].map(u64::to_le_bytes).as_flattened());
         (hash % limit as u64) as usize
     }
 
     /// Each member at most once. Requires a count that is not negative.
-    pub(super) fn choose_distinct(self, members: &BTreeSet<Vec<u8>>) -> Vec<&Vec<u8>> {
-        let mut all = Vec::from_iter(members);
+    pub(super) fn choose_distinct(self, members: &BTreeSet<impl Name>) -> Vec<&[u8]> {
+        let mut all = Vec::from_iter(members.iter().map(AsRef::as_ref));
         let count = all.len().min(self.count.map_or(1, |count| count as usize));
         for at in 0..count {
             let other = at + self.draw_below(at, members.len() - at);
@@ -46,18 +55,17 @@ impl Sample {
     }
 
     /// `None` if the reply would exceed a limit.
-    fn choose_repeatedly(self, members: &BTreeSet<Vec<u8>>, count: u64) -> Option<Vec<&Vec<u8>>> {
-        let all = Vec::from_iter(members);
+    fn choose_repeatedly(self, members: &BTreeSet<impl Name>, count: u64) -> Option<Vec<&[u8]>> {
+        let all = Vec::from_iter(members.iter().map(AsRef::as_ref));
         let count = (count <= MAX_REPEATED_MEMBERS).then_some(count as usize)?;
         let chosen = Vec::from_iter((0..count).map(|turn| all[self.draw_below(turn, all.len())]));
         (chosen.iter().map(|it| it.len()).sum::<usize>() <= MAX_REPEATED_BYTES).then_some(chosen)
     }
 
-    pub(super) fn write_reply(self, members: &BTreeSet<Vec<u8>>, encoder: &mut Encoder<'_>) {
+    pub(super) fn write_reply(self, members: &BTreeSet<impl Name>, encoder: &mut Encoder<'_>) {
         let chosen = match self.count {
             None => {
-                return encoder
-                    .write_optional(self.choose_distinct(members).pop().map(|it| &it[..]));
+                return encoder.write_optional(self.choose_distinct(members).pop());
             }
             Some(count @ ..0) if !members.is_empty() => {
                 self.choose_repeatedly(members, count.unsigned_abs())

@@ -8,14 +8,15 @@
 //!
 //! The cursor of a cluster client also has the [`Share`] with which its scan has begun.
 //!
-//! A listing has no types, so SCAN with TYPE then reads each key of its reply.
+//! A listing has no types, so SCAN with TYPE then reads the outline of each key of its reply.
 
 use std::collections::BTreeMap;
 
+use coronet_ring::data_types::Outline;
 use coronet_ring::placement::table::MAX_NODES;
 use coronet_ring::{PartitionId, key_hash};
 use coronet_wire::codec::{Cursor, GetReply, ListBody, ListPage, Request};
-use coronet_wire::{Quorum, ReplyFrame, Status};
+use coronet_wire::{ReplyFrame, Status};
 
 use super::command::ScanOptions;
 use super::data_types::describe_type;
@@ -192,7 +193,7 @@ impl Scan {
         if let Some(index) = self.unread.pop()
             && let Some(key) = &self.keys[index].key
         {
-            requests.send_get(id, key, Quorum::DEFAULT);
+            requests.send_outline_get(id, key, Outline::NO_BYTES);
             self.reading.insert(part, index);
         }
     }

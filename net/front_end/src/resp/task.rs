@@ -4,19 +4,19 @@ use std::borrow::Cow;
 
 use coronet_ring::Expiry;
 use coronet_ring::consensus::Condition;
-use coronet_ring::data_types::DataType;
+use coronet_ring::data_types::{DataType, Outline};
 use coronet_wire::codec::{ConditionalReply, GetReply, ListPage, PutReply, ReplySibling};
 use coronet_wire::{ErrorCode, Op, Quorum, ReplyFrame, Status};
 
 use super::atomic::{AtomicWrite, BatchTask, start_draft, write_property};
 use super::command::{ManyKeys, ReadReply};
-use super::data_types::{Query, WRONG_TYPE_ERROR, describe_type, read_string};
+use super::data_types::{Query, WRONG_TYPE_ERROR, describe_type, read_outline, read_string};
 use super::errors::format_error;
 use super::flush::FlushTask;
 use super::key_writes::KeyWrites;
 use super::keys::KeysTask;
 use super::mutate::MutateTask;
-use super::rename::RenameTask;
+use super::rename::{NO_KEY_ERROR, RenameTask};
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::scan::{KeyCount, Scan};
@@ -423,21 +423,28 @@ pub(super) fn write_expiry(
 fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut Encoder<'_>) {
     let newest = find_newest_sibling(found);
     match (reply, newest) {
-        (ReadReply::Value | ReadReply::Length, Some(sibling)) if sibling.typed => {
-            match read_string(&sibling) {
-                Some(text) if reply == ReadReply::Value => encoder.write_bulk(&text),
-                Some(text) => encoder.write_integer(text.len() as i64),
-                None => encoder.write_error(WRONG_TYPE_ERROR),
-            }
-        }
+        (ReadReply::Value, Some(sibling)) if sibling.typed => match read_string(&sibling) {
+            Some(text) => encoder.write_bulk(&text),
+            None => encoder.write_error(WRONG_TYPE_ERROR),
+        },
         (ReadReply::Siblings, _) if found.iter().any(|sibling| sibling.typed) => {
             encoder.write_error(WRONG_TYPE_ERROR)
         }
         (ReadReply::Value, newest) => encoder.write_optional(newest.map(|sibling| sibling.value)),
-        (ReadReply::Length, newest) => {
-            // The cast is safe: a value has at most 64 MiB.
-            encoder.write_integer(newest.map_or(0, |sibling| sibling.value.len()) as i64);
+        (ReadReply::Length, None) => encoder.write_integer(0),
+        (ReadReply::Range(..), None) => encoder.write_bulk(&[]),
+        (ReadReply::Length | ReadReply::Range(..), Some(sibling)) => {
+            let outline = read_outline(&sibling, reply.find_range().unwrap_or(Outline::NO_BYTES));
+            match outline.filter(|it| !it.is_collection()) {
+                Some(it) if reply == ReadReply::Length => {
+                    encoder.write_integer(it.size.cast_signed())
+                }
+                Some(it) => encoder.write_bulk(&it.bytes),
+                None => encoder.write_error(WRONG_TYPE_ERROR),
+            }
         }
+        (ReadReply::Presence, Some(_)) => encoder.write_simple("OK"),
+        (ReadReply::Presence, None) => encoder.write_error(NO_KEY_ERROR),
         (ReadReply::Type, newest) => {
             encoder.write_simple(newest.as_ref().map_or("none", describe_type))
         }
@@ -447,9 +454,7 @@ fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut E
         (ReadReply::ExpiryTime(unit), newest) => {
             write_expiry(newest.map(|it| it.expiry), 0, unit, encoder)
         }
-        (ReadReply::Size(_) | ReadReply::Presence | ReadReply::Range(..), _) => {
-            write_property(reply, &start_draft(found), now, encoder)
-        }
+        (ReadReply::Size(_), _) => write_property(reply, &start_draft(found), now, encoder),
         (ReadReply::Siblings, _) => {
             encoder.write_array(1 + found.len());
             encoder.write_bulk(encode_opaque(found.context()).to_string().as_bytes());

@@ -1,7 +1,7 @@
 //! Commands that read a key before they change it: EXPIRE, PERSIST, GETEX, and SET with KEEPTTL, in
 //! a keyspace without a [`KeyOrder`](crate::KeyOrder).
 
-use std::borrow::Cow;
+use std::ops::RangeInclusive;
 
 use coronet_ring::Expiry;
 use coronet_ring::causality::reservation::{RESERVED, RESERVED_IN_DOUBT};
@@ -10,7 +10,7 @@ use coronet_wire::{ErrorCode, Mutation, MutationOp, Quorum, ReplyFrame, Status};
 
 use super::atomic::WriteReply;
 use super::command::{NewExpiry, Timeout, Update};
-use super::data_types::{WRONG_TYPE_ERROR, read_string};
+use super::data_types::{WRONG_TYPE_ERROR, read_outline};
 use super::errors::{describe_error, describe_invalid_reply, format_error};
 use super::reply::Encoder;
 use super::requests::{Requests, WriteOptions};
@@ -20,6 +20,9 @@ use super::task::find_newest_sibling;
 const MAX_ATTEMPTS: u32 = 32;
 /// A write that is in doubt for longer has waited for a quorum, and so would its repetition.
 const MAX_REPEAT_AGE_MICROS: u64 = 5_000_000;
+
+/// With its time, these bytes tell a value from the next one.
+const FIRST_BYTES: RangeInclusive<i64> = 0..=255;
 
 /// The request whose reply is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +42,7 @@ pub(super) struct UpdateTask {
     key: Vec<u8>,
     update: Update,
     step: Step,
-    /// The value before the update.
+    /// The value before the update: all of it if that is the reply, or else its first bytes.
     old: Option<Vec<u8>>,
     /// When that value was written, in microseconds; a touch adds less than one.
     written_at: Option<u64>,
@@ -58,7 +61,6 @@ pub(super) struct UpdateTask {
 }
 
 impl UpdateTask {
-    /// The caller sends the first read.
     pub(super) fn new(key: &[u8], update: Update) -> Self {
         UpdateTask {
             key: key.to_vec(),
@@ -136,9 +138,14 @@ impl UpdateTask {
         self.result.is_some()
     }
 
-    fn read_key(&mut self, id: u64, requests: &mut Requests<'_>) {
+    pub(super) fn read_key(&mut self, id: u64, requests: &mut Requests<'_>) {
         self.step = Step::Read;
-        requests.send_get(id, &self.key, Quorum::DEFAULT);
+        match self.update.reply {
+            WriteReply::OldValue => requests.send_get(id, &self.key, Quorum::DEFAULT),
+            WriteReply::Ok | WriteReply::Number => {
+                requests.send_outline_get(id, &self.key, FIRST_BYTES)
+            }
+        }
     }
 
     fn repair_key(&mut self, id: u64, requests: &mut Requests<'_>) {
@@ -148,7 +155,10 @@ impl UpdateTask {
 
     fn on_read(&mut self, id: u64, found: &GetReply<'_>, requests: &mut Requests<'_>) {
         let newest = find_newest_sibling(found);
-        let value = newest.as_ref().and_then(read_string).map(Cow::into_owned);
+        let range = if self.update.reply == WriteReply::OldValue { 0..=i64::MAX } else { FIRST_BYTES };
+        let outline = newest.as_ref().and_then(|sibling| read_outline(sibling, range));
+        let is_typed = outline.as_ref().is_none_or(|outline| outline.data_type.is_some());
+        let value = outline.filter(|it| !it.is_collection()).map(|it| it.bytes.into_owned());
         let written_at = newest.map(|sibling| sibling.hlc.micros());
         // One command must not change the expiry of two values.
         let is_in_doubt = self.doubt.is_some() || self.has_silent_touch;
@@ -172,10 +182,10 @@ impl UpdateTask {
             self.result = Some(Ok(self.doubt.is_some()));
         } else {
             self.attempts += 1;
-            self.step = match newest {
+            self.step = match expiry {
                 _ if self.update.value.is_some() => Step::Write,
-                _ if expiry.is_some_and(|it| it.has_passed(requests.now / 1000)) => Step::Write,
-                Some(sibling) if sibling.typed => Step::TypedTouch,
+                Some(expiry) if expiry.has_passed(requests.now / 1000) => Step::Write,
+                _ if is_typed => Step::TypedTouch,
                 _ => Step::Touch,
             };
             self.send_change(id, found.context(), expiry, requests);

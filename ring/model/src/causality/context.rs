@@ -185,7 +185,7 @@ impl CausalContext {
         self.dots.retain(|dot| is_retained(*dot));
     }
 
-    pub(crate) fn is_typed(&self) -> bool {
+    pub fn is_typed(&self) -> bool {
         self.dots.last() == Some(&TYPED_MARK)
     }
 

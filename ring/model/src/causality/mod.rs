@@ -5,7 +5,7 @@
 //! counter. The stored [`Object`](object::Object) holds the siblings, each with its dot, and a
 //! [`CausalContext`](context::CausalContext) of all writes it has seen.
 //!
-//! * **Write** ([`apply`], [`update`]): one replica, the issuing replica, assigns the dot. The write
+//! * **Write** ([`update`]): one replica, the issuing replica, assigns the dot. The write
 //!   supersedes the siblings that the client's context covers; the others stay, as concurrent.
 //! * **Replicate** ([`merge`]): the other replicas merge the resulting object. A sibling survives
 //!   if both copies hold it, or if the copy without it has not seen its dot. Merging is
@@ -20,31 +20,26 @@
 //! a [`repetition`] pins its token.
 //!
 //! Invariants: an actor never issues a dot twice, not even after a deletion or a crash. A replica
-//! that lost writes of its own would break this; [`amnesia`] detects it and demands a new
+//! that lost writes of its own would break this; its node detects that and takes a new
 //! incarnation. Nothing is pruned by size or age: a tombstone retains the key's version vector
 //! until garbage collection has shown that no copy needs it.
 //!
 //! Limits: client writes may leave [64 siblings](update::MAX_WRITE_SIBLINGS), merges
 //! [1024](object::MAX_SIBLINGS); a context has [256 entries](context::MAX_VECTOR_ENTRIES).
 
-pub mod amnesia;
 mod ancestry;
-pub mod apply;
 pub mod context;
 pub mod data_types;
 pub mod dot;
 pub mod expiry;
 pub mod garbage;
 pub mod hlc;
-pub mod horizon;
 pub mod merge;
 pub mod object;
 mod pinned;
 pub mod repetition;
-pub mod replacement;
 pub mod reservation;
 pub mod resolve;
-pub mod restore;
 pub mod retired;
 pub mod rules;
 pub mod second_step;
@@ -56,8 +51,6 @@ pub mod vector;
 
 #[cfg(test)]
 mod histories;
-#[cfg(test)]
-mod kv679;
 #[cfg(test)]
 mod retries;
 #[cfg(test)]

@@ -76,7 +76,7 @@ fn collect_distinct_values<'a>(object: &ObjectRef<'a>) -> Vec<SiblingRef<'a>> {
 /// Re-encodes an object with the length of each value (4 bytes, little endian) in place of the
 /// value. Listings send these: they merge and resolve like the full object, so the coordinator
 /// learns whether a key is live, its size and its age without transferring values.
-/// `omitted_bytes`: the length of the value if the object is a [head](super::replacement), or else 0.
+/// `omitted_bytes`: the length of the value if the object is a head, or else 0.
 pub fn summarize(object: &ObjectRef<'_>, omitted_bytes: usize) -> Result<Vec<u8>, ObjectError> {
     let length =
         |value: &[u8]| u32::try_from(value.len() + omitted_bytes).unwrap_or(u32::MAX).to_le_bytes();

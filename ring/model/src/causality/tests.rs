@@ -17,6 +17,7 @@ pub(crate) fn write_object(
 }
 
 /// Returns the object after the first write of actor 1, at time 1.
+#[allow(dead_code, reason = "the tests of coronet-ring use it")]
 pub(crate) fn create_object(change: &Change<'_>) -> Vec<u8> {
     write_object(None, change, Dot::new(Actor(1), 0), Hlc(1))
 }

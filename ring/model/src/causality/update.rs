@@ -185,7 +185,7 @@ impl Change<'_> {
     }
 
     /// Whether the write supersedes siblings that its client has not seen.
-    pub(super) fn can_replace_unseen(&self) -> bool {
+    pub fn can_replace_unseen(&self) -> bool {
         let is_blind = self.context.is_none() || seeded(Bug::DeleteIgnoresContext);
         // A blind deletion removes all siblings that this replica has.
         let replaces = self.rules.replace && !seeded(Bug::BlindWriteKeepsSiblings);
@@ -443,7 +443,7 @@ pub fn find_earlier_attempt(
 
 /// Refuses a write whose token may have been forgotten, and a late one that would undo later
 /// writes: replace values, or bring back a deleted key.
-pub(crate) fn check_age(
+pub fn check_age(
     stored: &ObjectRef<'_>,
     superseded: &SupersededWrites,
     change: &Change<'_>,

@@ -22,7 +22,7 @@ pub(super) enum Success {
         result: Vec<u8>,
     },
     Read(FoundObject),
-    /// Other replicas have confirmed this core's copy. The object may be an excerpt of it.
+    /// Other replicas have confirmed this core's copy. The object is cut already, if the read has a selection.
     Confirmed(FoundObject),
     /// Of a conditional write or a script.
     Decided(Box<Verdict>),

@@ -4,7 +4,9 @@
 use coronet_net::codec::{GetReplyWriter, MultiGetWriter, ReplySibling};
 use coronet_net::{ErrorCode, RequestHeader, Status};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::data_types::{add_later_increments, find_concurrent_expiry, read_value};
+use coronet_ring::data_types::{
+    Outline, add_later_increments, encode_value, find_concurrent_expiry,
+};
 use coronet_ring::{Conflicts, Expiry, ObjectError, ObjectRef, SiblingRef, select_visible};
 
 /// The keyspace's conflict policy applies, unless the request chooses last write wins.
@@ -77,6 +79,7 @@ impl ObjectView {
                 }
             }
         }
+        is_typed &= find_outline(&object).is_none_or(|(_, outline)| outline.data_type.is_some());
         reply.finish(|into| self.write_context(&object, is_typed, into));
         Ok(status)
     }
@@ -115,8 +118,9 @@ impl ObjectView {
         &self,
         object: &ObjectRef<'_>,
     ) -> Result<Option<MergedValue>, ObjectError> {
-        Ok(read_value(object, self.now)?.map(|value| MergedValue {
-            encoded: value.encode(),
+        let outline = find_outline(object).map(|(encoded, _)| Ok(Some(encoded.to_vec())));
+        Ok(outline.unwrap_or_else(|| encode_value(object, self.now))?.map(|encoded| MergedValue {
+            encoded,
             expiry: find_concurrent_expiry(object, self.now),
         }))
     }
@@ -130,6 +134,12 @@ impl ObjectView {
             false => object.encode_context(self.hash, self.context_secret, into),
         }
     }
+}
+
+/// The outline, encoded and decoded, if the object is such an excerpt.
+fn find_outline<'a>(object: &ObjectRef<'a>) -> Option<(&'a [u8], Outline<'a>)> {
+    let only = object.find_only_sibling().filter(|only| only.typed)?;
+    Some((only.value, Outline::decode(only.value)?))
 }
 
 /// A key that was never written has the empty object.

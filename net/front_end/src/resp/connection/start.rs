@@ -1,6 +1,7 @@
 //! Turns a decoded command into its task and its first requests.
 
 use coronet_ring::consensus::Condition;
+use coronet_ring::data_types::{Outline, Selection};
 use coronet_ring::key_hash;
 use coronet_wire::Quorum;
 use coronet_wire::codec::PutBody;
@@ -67,7 +68,10 @@ impl RespConnection {
                 return Err(encode_miss(command, requests.now / 1000, self.session.is_resp3));
             }
             Command::Read { key, reply, r } => {
-                requests.send_get(first_id, key, r);
+                match reply.find_range() {
+                    Some(range) => requests.send_outline_get(first_id, key, range),
+                    None => requests.send_get(first_id, key, r),
+                }
                 Task::Read(reply)
             }
             Command::Write { key, value, expiry } => {
@@ -86,8 +90,9 @@ impl RespConnection {
                     Task::start_conditional(first_id, key, write, order.w, &mut requests)
                 }
                 None => {
-                    requests.send_get(first_id, key, Quorum::DEFAULT);
-                    Task::Update(Box::new(UpdateTask::new(key, update)))
+                    let mut update = UpdateTask::new(key, update);
+                    update.read_key(first_id, &mut requests);
+                    Task::Update(Box::new(update))
                 }
             },
             Command::Typed { key, command } => match *command {
@@ -138,7 +143,7 @@ impl RespConnection {
                 Task::Rename(Box::new(rename))
             }
             Command::Combine { keys, operation } => {
-                requests.send_gets(first_id, &keys);
+                requests.send_gets(first_id, &keys, &[]);
                 Task::Combine(Box::new(CombineTask::start(operation, &keys)))
             }
             Command::Select(database) => {
@@ -158,7 +163,12 @@ impl RespConnection {
                 Task::Many(Box::new(ManyTask::delete_in_order(&keys, order.w)))
             }
             Command::Many { keys, kind } => {
-                requests.send_gets(first_id, &keys);
+                let outline = Selection::encode_outline(Outline::NO_BYTES);
+                requests.send_gets(
+                    first_id,
+                    &keys,
+                    if kind == ManyKeys::Values { &[] } else { &outline },
+                );
                 Task::Many(Box::new(ManyTask::read(kind, &keys)))
             }
             Command::WriteMany(writes) => {
@@ -187,8 +197,13 @@ impl RespConnection {
                 Task::CountKeys(count)
             }
             Command::Script(script) => script.start(first_id, &caller(), &mut requests)?,
-            Command::Rewrite { key, words, .. } => {
-                ScriptCommand::from_words(key, words).start(first_id, &caller(), &mut requests)?
+            Command::Rewrite { key, rewrite, words } => {
+                let selection = rewrite.encode_selection(|| key_hash(&requests.tokens.next()));
+                ScriptCommand::from_words(key, words, &selection).start(
+                    first_id,
+                    &caller(),
+                    &mut requests,
+                )?
             }
             Command::Session => return Err(b"-FAILED ERR no request: report this bug\r\n".into()),
         };

@@ -71,6 +71,7 @@ enum Verb<'a> {
     Steps {
         form: ScriptForm,
         watched: Option<&'a WatchedKey>,
+        selection: &'a [u8],
     },
 }
 
@@ -136,8 +137,8 @@ impl<'a> ScriptCommand<'a> {
         Ok(ScriptCommand { name: "SCRIPT", verb, key: None, arguments })
     }
 
-    pub(super) fn from_words(key: &'a [u8], words: Vec<&'a [u8]>) -> Self {
-        let verb = Verb::Steps { form: ScriptForm::Command, watched: None };
+    pub(super) fn from_words(key: &'a [u8], words: Vec<&'a [u8]>, selection: &'a [u8]) -> Self {
+        let verb = Verb::Steps { form: ScriptForm::Command, watched: None, selection };
         ScriptCommand { name: "this command", verb, key: Some(key), arguments: words }
     }
 
@@ -147,7 +148,7 @@ impl<'a> ScriptCommand<'a> {
         steps: &'a [Vec<u8>],
         watched: Option<&'a WatchedKey>,
     ) -> Self {
-        let verb = Verb::Steps { form: ScriptForm::Transaction, watched };
+        let verb = Verb::Steps { form: ScriptForm::Transaction, watched, selection: &[] };
         let arguments = steps.iter().map(Vec::as_slice).collect();
         ScriptCommand { name: "this transaction", verb, key: Some(key), arguments }
     }
@@ -177,8 +178,8 @@ impl<'a> ScriptCommand<'a> {
         requests: &mut Requests<'_>,
         encoder: &mut Encoder<'_>,
     ) -> Result<Option<Task>, String> {
-        if let Verb::Steps { form, watched } = self.verb {
-            return self.send_steps(id, (form, watched), caller, requests).map(Some);
+        if let Verb::Steps { form, watched, selection } = self.verb {
+            return self.send_steps(id, (form, watched, selection), caller, requests).map(Some);
         }
         let key = self.key;
         let Some(PreparedScript { call, cache, sha }) =
@@ -196,13 +197,14 @@ impl<'a> ScriptCommand<'a> {
     fn send_steps(
         self,
         id: u64,
-        (form, watched): (ScriptForm, Option<&WatchedKey>),
+        (form, watched, selection): (ScriptForm, Option<&WatchedKey>, &[u8]),
         caller: &Caller<'_>,
         requests: &mut Requests<'_>,
     ) -> Result<Task, String> {
         let ScriptCommand { key, arguments, .. } = self;
         let (access, is_resp3) = (ScriptAccess::Write, caller.is_resp3);
-        let call = ScriptCall { access, form, is_resp3, key, source: &[], arguments }.encode();
+        let call =
+            ScriptCall { access, form, is_resp3, key, source: selection, arguments }.encode();
         check_size("arguments have", call.len(), caller.max_bytes)?;
         let (condition, context) =
             watched.map_or((Condition::Always, &[][..]), |it| (it.condition, &it.context));

@@ -28,6 +28,15 @@ impl<'a> Rewrite<'a> {
         }
     }
 
+    /// The part of the value that is enough for [`Self::plan`]; empty for all of it.
+    pub(in crate::resp) fn encode_selection(self, draw_seed: impl FnOnce() -> u64) -> Vec<u8> {
+        match self {
+            Rewrite::Append(_) => Vec::new(),
+            // Without a member that stays, the draft would delete the set.
+            Rewrite::Pop { count } => Sample { count, seed: draw_seed() }.encode_selection(1),
+        }
+    }
+
     /// Writes the reply, and returns the write that has to take effect with it.
     pub(super) fn plan(
         self,
@@ -58,7 +67,7 @@ impl<'a> Rewrite<'a> {
                     Some(_) => encoder.write_set(chosen.len()),
                 }
                 chosen.iter().for_each(|member| encoder.write_bulk(member));
-                let removal = Mutation::remove_members(chosen.iter().map(|it| &it[..])).encode();
+                let removal = Mutation::remove_members(chosen.iter().copied()).encode();
                 (!chosen.is_empty()).then(|| AtomicWrite::from_mutation(&removal, WriteReply::Ok))
             }
             _ => {

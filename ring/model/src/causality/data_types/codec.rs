@@ -10,6 +10,7 @@
 //! | expiry | list of at most one: timestamp u64, expiry u64 |
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::notes::{list_notes, read_notes};
 use super::receipts::{MAX_RECEIPTS, Receipt, Receipts};
@@ -33,14 +34,13 @@ const KIND_SHARE: u8 = 5;
 
 pub(super) fn encode_state(state: &TypedState<'_>) -> Vec<u8> {
     // Enough for a counter, whose entries are shorter than its receipts.
-    let mut bytes = Vec::with_capacity((2 * state.receipts.by_dot.len() + 4) * RECEIPT_BYTES);
+    let decoded_bytes = (2 * state.receipts.by_dot.len() + 4) * RECEIPT_BYTES;
+    let omitted_bytes: usize = state.omitted.runs.iter().map(|(_, run)| run.len()).sum();
+    // Growing would copy the omitted entries once more.
+    let mut bytes = Vec::with_capacity(decoded_bytes + omitted_bytes + omitted_bytes / 8);
     bytes.push(VERSION);
     write_vector(&state.seen, &mut bytes);
-    write_list(state.entries.iter(), &mut bytes, |(key, content), into| {
-        write_bytes(key.path, into);
-        key.dot.write(into);
-        write_content(content, into);
-    });
+    write_entries(state, &mut bytes);
     write_removals(state, &mut bytes);
     write_list(state.receipts.by_dot.iter(), &mut bytes, |(dot, receipt), into| {
         dot.write(into);
@@ -53,6 +53,21 @@ pub(super) fn encode_state(state: &TypedState<'_>) -> Vec<u8> {
         write_u64(chosen.expiry.0, into);
     });
     bytes
+}
+
+fn write_entries(state: &TypedState<'_>, into: &mut Vec<u8>) {
+    let count = (state.entries.len() + state.omitted.count) as u32; // a frame is below 4 GiB
+    into.extend_from_slice(&count.to_le_bytes());
+    let mut runs = state.omitted.runs.iter().peekable();
+    for (key, content) in &state.entries {
+        while let Some((_, run)) = runs.next_if(|(first, _)| first < key) {
+            into.extend_from_slice(run);
+        }
+        write_bytes(key.path, into);
+        key.dot.write(into);
+        write_content(content, into);
+    }
+    runs.for_each(|(_, run)| into.extend_from_slice(run));
 }
 
 fn write_removals(state: &TypedState<'_>, into: &mut Vec<u8>) {
@@ -81,21 +96,44 @@ pub(super) fn decode_renamed_state(
     rename: impl Fn(Actor) -> Actor,
 ) -> Result<TypedState<'_>, ObjectError> {
     let mut reader = Reader::new(bytes.strip_prefix(&[VERSION]).ok_or(ObjectError::Malformed)?);
-    let state = read_state(&mut reader, |reader| {
+    let read_dot = |reader: &mut Reader<'_>| {
         Dot::read(reader).map(|dot| Dot { actor: rename(dot.actor), ..dot })
-    });
-    state.filter(|_| reader.is_empty()).ok_or(ObjectError::Malformed)
+    };
+    let mut read_state = || {
+        let seen = read_list(&mut reader, read_dot)?;
+        let entries = read_map(&mut reader, |reader| {
+            let key = EntryKey { path: read_bytes(reader)?, dot: read_dot(reader)? };
+            Some((key, read_content(reader)?))
+        })?;
+        Some(TypedState { seen, entries, ..read_end(&mut reader, read_dot)? })
+    };
+    read_state().ok_or(ObjectError::Malformed)
 }
 
-fn read_state<'a>(
+/// Passes each entry to `visit` with its offset, instead of collecting it. Also returns where the
+/// entries are.
+#[inline]
+pub(super) fn visit_state<'a>(
+    state: &'a [u8],
+    mut visit: impl FnMut(usize, Entry<'a>),
+) -> Option<(TypedState<'a>, Range<usize>)> {
+    let mut reader = Reader::new(state.strip_prefix(&[VERSION])?);
+    let seen = read_list(&mut reader, Dot::read)?;
+    let count = reader.u32()?;
+    // A reader of its own stays in registers.
+    let mut entries = Reader::new(reader.rest());
+    for _ in 0..count {
+        visit(state.len() - entries.len(), read_entry(&mut entries)?);
+    }
+    let range = state.len() - reader.len()..state.len() - entries.len();
+    Some((TypedState { seen, ..read_end(&mut Reader::new(entries.rest()), Dot::read)? }, range))
+}
+
+/// Reads all that follows the entries.
+fn read_end<'a>(
     reader: &mut Reader<'a>,
     read_dot: impl Fn(&mut Reader<'a>) -> Option<Dot>,
 ) -> Option<TypedState<'a>> {
-    let seen = read_list(reader, &read_dot)?;
-    let entries = read_map(reader, |reader| {
-        let key = EntryKey { path: read_bytes(reader)?, dot: read_dot(reader)? };
-        Some((key, read_content(reader)?))
-    })?;
     let mut removals: Vec<_> = read_list(reader, |reader| {
         let dot = read_dot(reader)?;
         let hlc = Hlc(reader.u64()?);
@@ -111,9 +149,9 @@ fn read_state<'a>(
     let notes =
         removals.extract_if(.., |(dot, _)| dot.counter == 0).map(|(_, note)| note).collect();
     let removals = removals.into_iter().collect();
-    let mut state = TypedState { seen, entries, removals, receipts, expiry, ..Default::default() };
+    let mut state = TypedState { removals, receipts, expiry, ..Default::default() };
     read_notes(notes, &mut state)?;
-    Some(state)
+    reader.is_empty().then_some(state)
 }
 
 fn read_expiry(reader: &mut Reader<'_>) -> Option<Option<ChosenExpiry>> {
@@ -133,8 +171,7 @@ pub(super) fn read_visible(state: &[u8]) -> Option<(Vec<Entry<'_>>, Option<Chose
     let reader = &mut reader;
     let mut entries = Vec::with_capacity((count as usize).min(reader.len() / ENTRY_OVERHEAD_BYTES));
     for _ in 0..count {
-        let key = EntryKey { path: read_bytes(reader)?, dot: Dot::read(reader)? };
-        entries.push((key, read_content(reader)?));
+        entries.push(read_entry(reader)?);
     }
     for _ in 0..reader.u32()? {
         reader.take(DOT_BYTES + size_of::<Hlc>())?;
@@ -155,18 +192,16 @@ fn skip_list(reader: &mut Reader<'_>, item_bytes: usize) -> Option<()> {
 }
 
 /// The number of entries in a state, and a reader at the first one.
-pub(super) fn skip_to_entries(state: &[u8]) -> Option<(u32, Reader<'_>)> {
+fn skip_to_entries(state: &[u8]) -> Option<(u32, Reader<'_>)> {
     let mut reader = Reader::new(state.strip_prefix(&[VERSION])?);
     skip_list(&mut reader, DOT_BYTES)?;
     Some((reader.u32()?, reader))
 }
 
-/// Returns the path of the entry.
-#[inline]
-pub(super) fn skip_entry<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
-    let path = read_bytes(reader)?;
-    reader.take(DOT_BYTES)?;
-    read_content(reader).map(|_| path)
+#[inline(always)] // most callers use one or two fields
+pub(super) fn read_entry<'a>(reader: &mut Reader<'a>) -> Option<Entry<'a>> {
+    let key = EntryKey { path: read_bytes(reader)?, dot: Dot::read(reader)? };
+    Some((key, read_content(reader)?))
 }
 
 fn write_content(content: &Content<'_>, into: &mut Vec<u8>) {
@@ -191,7 +226,7 @@ fn write_content(content: &Content<'_>, into: &mut Vec<u8>) {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn read_content<'a>(reader: &mut Reader<'a>) -> Option<Content<'a>> {
     Some(match reader.u8()? {
         KIND_MEMBER => Content::Member,
@@ -239,6 +274,7 @@ pub(super) fn write_bytes(bytes: impl AsRef<[u8]>, into: &mut Vec<u8>) {
     into.extend_from_slice(bytes);
 }
 
+#[inline]
 pub(super) fn read_bytes<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
     let len = reader.u32()?;
     reader.take(len as usize)

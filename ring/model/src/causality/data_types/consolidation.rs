@@ -91,7 +91,10 @@ impl TypedState<'_> {
     }
 
     fn count_actors(&self) -> usize {
-        self.entries.keys().map(|key| key.dot.actor).collect::<BTreeSet<_>>().len()
+        let keys = self.entries.keys().copied().chain(self.list_omitted().map(|(key, _)| key));
+        let mut actors = BTreeSet::new();
+        actors.extend(keys.map(|key| key.dot.actor));
+        actors.len()
     }
 
     fn propose_round(&mut self, dot: Dot) {
@@ -132,6 +135,7 @@ impl TypedState<'_> {
 
     fn combine_entries(&mut self, round: &Consolidation) {
         let Consolidation { anchor, ref sealed, .. } = *round;
+        self.decode_omitted();
         self.shares.borders.insert(anchor);
         // An actor that wrote before it had the proposal has set no border: its share may grow.
         let is_closed = |dot: Dot| {

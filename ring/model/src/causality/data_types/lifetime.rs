@@ -38,6 +38,7 @@ impl TypedState<'_> {
         self.lifetime.expired = self.seen.clone();
         self.lifetime.born = u64::MAX;
         self.entries.clear();
+        self.omitted = Default::default();
         self.expiry = None;
         self.origin = None;
     }

@@ -6,7 +6,7 @@
 //!
 //! * **Write** ([`apply`]): the issuing replica merges the states of its siblings, applies the
 //!   [`Mutation`], and stores the result as one sibling that supersedes them. A state without a
-//!   value is a tombstone.
+//!   value is a tombstone. Of a large set or map it decodes only the entries that it needs (`splice`).
 //! * **Replicate**: objects merge as always, without decoding the states. Concurrent mutations
 //!   leave one sibling per issuing replica.
 //! * **Read** ([`read_value`]): merges the states. An entry survives unless another state has seen
@@ -26,17 +26,20 @@ mod codec;
 mod consolidation;
 pub mod conversion;
 mod creation;
+mod entry_index;
 mod excerpt;
 mod joined;
 mod lifetime;
 mod mutation;
 mod notes;
 pub mod numbers;
+mod outline;
 mod path;
 mod receipts;
 mod removal;
 mod selection;
 mod shares;
+mod splice;
 mod state;
 mod value;
 mod write;
@@ -48,11 +51,12 @@ pub use creation::plan_creation;
 pub use excerpt::ExcerptCutter;
 pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 pub use numbers::add_later_increments;
+pub use outline::Outline;
 pub use receipts::MAX_RECEIPTS;
 pub use removal::can_lack_read_increments;
 pub(crate) use removal::has_earlier_targets;
 pub use selection::Selection;
-pub use value::{DataType, TypedValue};
+pub use value::{DataType, Elements, TypedValue};
 pub use write::apply_parts;
 pub use write::{AppliedGroup, apply_together, can_apply_together};
 pub use write::{Issuer, Surroundings, apply, apply_at, apply_in, is_typed_write};
@@ -70,10 +74,38 @@ use state::TypedState;
 
 /// The merged value of the typed siblings, if any. `now`: milliseconds since the Unix epoch.
 pub fn read_value(object: &ObjectRef<'_>, now: u64) -> Result<Option<TypedValue>, ObjectError> {
-    let merge_states = || Ok(TypedState::load(object, now)?.build_value());
-    let value @ Some(_) = state::read_single_state(object, now) else { return merge_states() };
+    encode_value(object, now)?.as_deref().map(decode_value).transpose()
+}
+
+/// [`read_value`] as [`TypedValue::encode`] writes it.
+pub fn encode_value(object: &ObjectRef<'_>, now: u64) -> Result<Option<Vec<u8>>, ObjectError> {
+    let merge_states = || Ok(TypedState::load(object, now)?.encode_value());
+    let value @ Some(_) = state::encode_single_state(object, now) else { return merge_states() };
     debug_assert!(merge_states().ok().is_none_or(|merged| merged == value));
     Ok(value)
+}
+
+fn decode_value(encoded: &[u8]) -> Result<TypedValue, ObjectError> {
+    TypedValue::decode(encoded).ok_or(ObjectError::Malformed)
+}
+
+/// [`read_value`], but a set or a map may lack what is not selected. It is absent only if the whole
+/// value is, and says nothing about other members or fields that it has.
+pub fn read_part(
+    object: &ObjectRef<'_>,
+    now: u64,
+    selection: &Selection<'_>,
+) -> Result<Option<TypedValue>, ObjectError> {
+    let prefixes = match selection {
+        Selection::Names { prefixes, .. } => &prefixes[..],
+        Selection::Outline(_) => &[],
+        Selection::Sample { .. } => {
+            let sample = ExcerptCutter::new(0).cut(0, object.as_bytes(), selection);
+            return read_value(&sample.as_deref().map_or(Ok(*object), ObjectRef::decode)?, now);
+        }
+    };
+    let state = TypedState::load_for(object, now, prefixes.iter().copied())?;
+    state.encode_value().as_deref().map(decode_value).transpose()
 }
 
 /// The expiry that a client has set, if concurrent siblings may not have it yet.
@@ -105,11 +137,23 @@ pub fn read_siblings<'a>(
     conflicts: Conflicts,
     now: u64,
 ) -> Result<Vec<(SiblingRef<'a>, Option<TypedValue>)>, ObjectError> {
+    read_selected(object, conflicts, now, None)
+}
+
+/// [`read_siblings`] with only a [part](read_part) of the typed value, if there is a selection.
+pub fn read_selected<'a>(
+    object: &ObjectRef<'a>,
+    conflicts: Conflicts,
+    now: u64,
+    selection: Option<&Selection<'_>>,
+) -> Result<Vec<(SiblingRef<'a>, Option<TypedValue>)>, ObjectError> {
+    let read =
+        || selection.map_or_else(|| read_value(object, now), |it| read_part(object, now, it));
     let mut siblings = Vec::new();
     for sibling in select_visible(object, conflicts, now) {
         if !sibling.typed {
             siblings.push((sibling, None));
-        } else if let Some(value) = read_value(object, now)? {
+        } else if let Some(value) = read()? {
             siblings.push((sibling, Some(value)));
         }
     }
@@ -118,23 +162,22 @@ pub fn read_siblings<'a>(
 
 pub(crate) fn has_receipt(object: &ObjectRef<'_>, token: &Token) -> bool {
     let typed = object.siblings().filter(|sibling| sibling.typed);
-    let mut states = typed.filter_map(|sibling| codec::decode_state(sibling.value).ok());
-    states.any(|state| state.receipts.find_token(xxh3_64(token)).is_some())
+    let mut states = typed.filter_map(|sibling| codec::visit_state(sibling.value, |_, _| ()));
+    states.any(|(state, _)| state.receipts.find_token(xxh3_64(token)).is_some())
 }
 
 /// The step of a consolidation that waits for the cycles of collection.
 pub(crate) fn find_unsettled_step(object: &ObjectRef<'_>) -> Option<Dot> {
     object.vector_entries().nth(MAX_UNWORN_ACTORS)?;
-    TypedState::load(object, 0).ok()?.find_unsettled_step(&object.vector())
+    TypedState::load_for(object, 0, []).ok()?.find_unsettled_step(&object.vector())
 }
 
 /// The actors that have an entry in a typed sibling, or that its consolidation needs.
 pub(crate) fn collect_actors(object: &ObjectRef<'_>) -> BTreeSet<Actor> {
-    let typed = object.siblings().filter(|sibling| sibling.typed);
-    let states = typed.filter_map(|sibling| codec::decode_state(sibling.value).ok());
     let mut actors = BTreeSet::new();
-    for state in states {
-        actors.extend(state.entries.keys().map(|key| key.dot.actor));
+    for sibling in object.siblings().filter(|sibling| sibling.typed) {
+        let visit = |_, (key, _): state::Entry<'_>| _ = actors.insert(key.dot.actor);
+        let Some((state, _)) = codec::visit_state(sibling.value, visit) else { continue };
         if let Some(open) = state.consolidation.filter(|it| it.phase != Phase::Finished) {
             actors.insert(open.anchor.actor);
             actors.extend(open.list_waits().map(|wait| to_settled_mark(wait).actor));

@@ -9,7 +9,7 @@ use crate::bytes::Reader;
 /// Most fields in the path of a mutation; bounds the recursion of readers.
 pub const MAX_PATH_FIELDS: usize = 8;
 
-/// No mutation grows a value beyond this size, because each one rewrites all of it on a data core.
+/// No mutation grows a value beyond this size, because each one copies all of it on a data core.
 pub const MAX_TYPED_BYTES: usize = 1 << 20;
 
 /// The mutation was not applied.

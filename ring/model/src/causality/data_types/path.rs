@@ -21,6 +21,7 @@ pub(super) struct Step<'a> {
 }
 
 /// The step at offset `start`; `None` at the end of the path.
+#[inline]
 pub(super) fn read_step(path: &[u8], start: usize) -> Option<Step<'_>> {
     let mut reader = Reader::new(path.get(start..)?);
     let data_type = DataType::from_u8(reader.u8()?)?;
@@ -41,6 +42,12 @@ fn append_step(prefix: &[u8], data_type: DataType, name: &[u8]) -> Vec<u8> {
 
 pub(super) fn encode_fields(names: &[Vec<u8>]) -> Vec<u8> {
     names.iter().fold(Vec::new(), |path, name| append_step(&path, DataType::Map, name))
+}
+
+pub(super) fn list_paths<'a>(
+    all: impl IntoIterator<Item = &'a Targets<'a>>,
+) -> impl Iterator<Item = &'a [u8]> {
+    all.into_iter().flat_map(|targets| targets.keys().map(Vec::as_slice))
 }
 
 pub(super) fn list_targets(mutation: &Mutation) -> Targets<'_> {

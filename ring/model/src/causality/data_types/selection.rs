@@ -1,15 +1,27 @@
-//! The members of a set, or the fields of a map, that a read asks for.
+//! The part of a value that a read asks for.
+
+use std::ops::RangeInclusive;
 
 use super::codec::write_bytes;
 use super::path::read_step;
 use super::value::DataType;
+use crate::bytes::Reader;
 
-/// Encoded as at least one of: type u8, length u32, name. The types are all a set's or all a map's.
+const KIND_OUTLINE: u8 = 5;
+const KIND_SAMPLE: u8 = 6;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Selection<'a> {
-    pub(super) data_type: DataType,
-    /// The first step of each selected path, ascending and distinct.
-    pub(super) prefixes: Vec<&'a [u8]>,
+pub enum Selection<'a> {
+    /// Members of a set, or fields of a map. Encoded as at least one of: type u8, length u32, name.
+    Names {
+        data_type: DataType,
+        /// The first step of each selected path, ascending and distinct.
+        prefixes: Vec<&'a [u8]>,
+    },
+    /// The [`Outline`](super::Outline). Encoded as the byte 5, and the first and last position as i64.
+    Outline(RangeInclusive<i64>),
+    /// So many members of a set, chosen at random. Encoded as the byte 6, count u32 and seed u64.
+    Sample { count: u32, seed: u64 },
 }
 
 impl<'a> Selection<'a> {
@@ -22,9 +34,34 @@ impl<'a> Selection<'a> {
         bytes
     }
 
-    pub fn decode(mut bytes: &'a [u8]) -> Option<Self> {
-        let data_type = DataType::from_u8(*bytes.first()?)
-            .filter(|data_type| matches!(data_type, DataType::Set | DataType::Map))?;
+    pub fn encode_outline(range: RangeInclusive<i64>) -> [u8; 17] {
+        let mut bytes = [KIND_OUTLINE; 17];
+        bytes[1..].copy_from_slice(
+            [range.start(), range.end()].map(|it| it.to_le_bytes()).as_flattened(),
+        );
+        bytes
+    }
+
+    pub fn encode_sample(count: u32, seed: u64) -> Vec<u8> {
+        [&[KIND_SAMPLE][..], &count.to_le_bytes(), &seed.to_le_bytes()].concat()
+    }
+
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        let selection = match reader.u8()? {
+            KIND_OUTLINE => {
+                Self::Outline(reader.u64()?.cast_signed()..=reader.u64()?.cast_signed())
+            }
+            KIND_SAMPLE => {
+                Self::Sample { count: reader.u32().filter(|it| *it > 0)?, seed: reader.u64()? }
+            }
+            kind => return Self::decode_names(DataType::from_u8(kind)?, bytes),
+        };
+        reader.is_empty().then_some(selection)
+    }
+
+    fn decode_names(data_type: DataType, mut bytes: &'a [u8]) -> Option<Self> {
+        matches!(data_type, DataType::Set | DataType::Map).then_some(())?;
         let mut prefixes = Vec::new();
         while !bytes.is_empty() {
             let step = read_step(bytes, 0).filter(|step| step.data_type == data_type)?;
@@ -32,6 +69,6 @@ impl<'a> Selection<'a> {
         }
         prefixes.sort_unstable();
         prefixes.dedup();
-        Some(Selection { data_type, prefixes })
+        Some(Self::Names { data_type, prefixes })
     }
 }

@@ -114,6 +114,9 @@ impl TypedState<'_> {
         if self.shares.deductions.is_empty() {
             return;
         }
+        if has_peers {
+            self.decode_omitted_shares();
+        }
         let is_crowded = self.shares.measure_deductions() > SPARE_DEDUCTION_BYTES;
         let retained = if is_crowded { 1 } else { MIN_DEDUCTIONS_PER_SHARE };
         let mut all = Vec::from_iter(std::mem::take(&mut self.shares.deductions));
@@ -159,6 +162,9 @@ impl TypedState<'_> {
 
     /// Folds the increments that have no receipt.
     pub fn fold_shares(&mut self) {
+        if !self.shares.borders.is_empty() {
+            self.decode_omitted_shares();
+        }
         let counters: Vec<_> =
             self.list_entries(&[]).filter(|(_, content)| content.is_counter()).collect();
         self.shares.borders.retain(|border| {

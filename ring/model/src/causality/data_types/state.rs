@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coronet_probe::{Bug, seeded};
 
-use super::codec::{ENTRY_OVERHEAD_BYTES, decode_state, read_visible};
+use super::codec::{ENTRY_OVERHEAD_BYTES, decode_state, read_visible, write_bytes};
 use super::consolidation::Consolidation;
 use super::conversion::{Origin, remove_ended_starts};
 use super::joined::JoinedIncrement;
@@ -14,8 +14,9 @@ use super::mutation::MAX_PATH_FIELDS;
 use super::path::read_step;
 use super::receipts::{MAX_RECEIPTS, Receipts, collect_seen_twins};
 use super::shares::Shares;
-use super::value::{DataType, TypedValue, parse_integer};
-use crate::{Actor, Dot, Expiry, Hlc, ObjectError, ObjectRef, VersionVector};
+use super::splice::OmittedEntries;
+use super::value::{DataType, parse_integer};
+use crate::{Actor, Dot, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef, VersionVector};
 
 /// A removal waits for entries that only its client has seen, until all replicas are found equal
 /// this long after it.
@@ -95,6 +96,8 @@ pub(super) type Entry<'a> = (EntryKey<'a>, Content<'a>);
 pub(super) struct TypedState<'a> {
     pub seen: VersionVector,
     pub entries: BTreeMap<EntryKey<'a>, Content<'a>>,
+    /// Empty unless the state was [loaded for a write](Self::load_for).
+    pub omitted: OmittedEntries<'a>,
     pub removals: BTreeMap<Dot, Removal<'a>>,
     pub receipts: Receipts,
     pub expiry: Option<ChosenExpiry>,
@@ -110,14 +113,20 @@ impl<'a> TypedState<'a> {
     /// Merges the typed siblings. They expire together, or the removals of one would be undone.
     /// `now`: milliseconds since the Unix epoch.
     pub fn load(object: &ObjectRef<'a>, now: u64) -> Result<Self, ObjectError> {
-        let mut states = Vec::with_capacity(object.len());
-        for sibling in object.siblings().filter(|sibling| sibling.typed) {
-            let mut state = decode_state(sibling.value)?;
-            if state.lifetime.written == 0 {
-                state.lifetime.written = sibling.hlc.micros() / 1000;
-                state.lifetime.born = state.lifetime.written;
-            }
-            states.push((sibling, state));
+        let typed = object.siblings().filter(|sibling| sibling.typed);
+        let states = typed.map(|sibling| decode_state(sibling.value).map(|state| (sibling, state)));
+        Ok(Self::merge_all(object, states.collect::<Result<_, _>>()?, now))
+    }
+
+    /// `states`: those of the typed siblings of `object`.
+    pub fn merge_all(
+        object: &ObjectRef<'a>,
+        mut states: Vec<(SiblingRef<'a>, Self)>,
+        now: u64,
+    ) -> Self {
+        for (sibling, state) in states.iter_mut().filter(|(_, state)| state.lifetime.written == 0) {
+            state.lifetime.written = sibling.hlc.micros() / 1000;
+            state.lifetime.born = state.lifetime.written;
         }
         if object.len() > 1 {
             remove_ended_starts(object, &mut states);
@@ -144,7 +153,7 @@ impl<'a> TypedState<'a> {
             merged.apply_deductions();
             merged.repeat_removals();
         }
-        Ok(merged)
+        merged
     }
 
     /// Commutative and idempotent; associative among states of one lifetime.
@@ -269,11 +278,8 @@ impl<'a> TypedState<'a> {
     }
 
     pub fn measure_entries(&self) -> usize {
-        let entries = self.entries.iter().map(|(key, content)| match content {
-            Content::Register { value, .. } => key.path.len() + value.len(),
-            _ => key.path.len(),
-        });
-        entries.map(|bytes| bytes + ENTRY_OVERHEAD_BYTES).sum()
+        let decoded = self.entries.iter().map(|(key, content)| measure_entry(key, content));
+        decoded.sum::<usize>() + self.omitted.size
     }
 
     pub fn measure_waiting_removals(&self) -> usize {
@@ -319,18 +325,26 @@ impl<'a> TypedState<'a> {
         }
     }
 
-    pub fn build_value(&self) -> Option<TypedValue> {
-        build_value(&self.list_visible(&[]).collect::<Vec<_>>(), 0, MAX_PATH_FIELDS + 1)
+    /// The value as [`TypedValue::encode`](super::TypedValue::encode) writes it.
+    pub fn encode_value(&self) -> Option<Vec<u8>> {
+        encode_value(&self.list_visible(&[]).collect::<Vec<_>>())
     }
 }
 
-/// The value of an object with one live state, without the maps of [`TypedState::load`]: they were
-/// a sixth of a transaction on a hot counter.
-pub(super) fn read_single_state(object: &ObjectRef<'_>, now: u64) -> Option<TypedValue> {
+/// What an entry counts toward the limit of its value.
+#[inline]
+pub(super) fn measure_entry(key: &EntryKey<'_>, content: &Content<'_>) -> usize {
+    let value_bytes = if let Content::Register { value, .. } = content { value.len() } else { 0 };
+    ENTRY_OVERHEAD_BYTES + key.path.len() + value_bytes
+}
+
+/// The encoded value of an object with one live state, without the maps of [`TypedState::load`]:
+/// they were a sixth of a transaction on a hot counter.
+pub(super) fn encode_single_state(object: &ObjectRef<'_>, now: u64) -> Option<Vec<u8>> {
     let only = object.find_only_sibling().filter(|only| only.typed && !only.tombstone)?;
     let (entries, chosen) = read_visible(only.value)?;
     let is_live = !chosen.map_or(only.expiry, |chosen| chosen.expiry).has_passed(now);
-    is_live.then(|| build_value(&entries, 0, MAX_PATH_FIELDS + 1))?
+    is_live.then(|| encode_value(&entries))?
 }
 
 /// The path of a counter without its last step, which a register of the same field shares.
@@ -351,34 +365,56 @@ pub(super) fn sum_amounts<'a>(entries: impl Iterator<Item = Entry<'a>>) -> i128 
     entries.fold(0, |sum, (_, content)| sum.saturating_add(content.amount()))
 }
 
-/// The value of sorted entries whose paths are equal up to the offset `start`.
-fn build_value<'a>(entries: &[Entry<'a>], start: usize, maps_left: usize) -> Option<TypedValue> {
+fn encode_value(entries: &[Entry<'_>]) -> Option<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(entries.len() * ENTRY_OVERHEAD_BYTES);
+    write_value(entries, 0, MAX_PATH_FIELDS + 1, &mut bytes).map(|()| bytes)
+}
+
+/// Appends the value of sorted entries whose paths are equal up to the offset `start`.
+fn write_value<'a>(
+    entries: &[Entry<'a>],
+    start: usize,
+    maps_left: usize,
+    into: &mut Vec<u8>,
+) -> Option<()> {
     let to_step = |(key, _): &Entry<'a>| read_step(key.path, start);
     let data_type = to_step(entries.first()?)?.data_type;
     let end = entries.partition_point(|e| to_step(e).is_some_and(|s| s.data_type == data_type));
     let (entries, hidden) = entries.split_at(end);
-    Some(match data_type {
-        DataType::Map => {
-            let fields = entries.chunk_by(|a, b| to_step(a) == to_step(b)).filter_map(|field| {
-                let step = to_step(field.first()?)?;
-                Some((step.name.to_vec(), build_value(field, step.end, maps_left.checked_sub(1)?)?))
-            });
-            TypedValue::Map(fields.collect())
-        }
-        DataType::Set => {
-            let steps = entries.iter().filter_map(to_step);
-            TypedValue::Set(steps.map(|step| step.name.to_vec()).collect())
+    into.push(data_type as u8);
+    match data_type {
+        DataType::Map | DataType::Set => {
+            let groups = entries.chunk_by(|a, b| to_step(a) == to_step(b));
+            let mut named = Vec::from_iter(groups.filter_map(|it| Some((to_step(&it[0])?, it))));
+            // Paths begin with the length of the name, so this merges one run per length.
+            named.sort_by_key(|(step, _)| step.name);
+            let (count_at, mut count) = (into.len(), 0_u32);
+            into.extend_from_slice(&count.to_le_bytes());
+            for (step, field) in named {
+                let before = into.len();
+                write_bytes(step.name, into);
+                let mut write_field = |left| write_value(field, step.end, left, into);
+                if data_type == DataType::Set
+                    || maps_left.checked_sub(1).and_then(&mut write_field).is_some()
+                {
+                    count += 1;
+                } else {
+                    into.truncate(before);
+                }
+            }
+            into[count_at..][..size_of_val(&count)].copy_from_slice(&count.to_le_bytes());
         }
         DataType::Counter => {
             let first = find_start(hidden.iter().copied(), start + 1).unwrap_or(0);
             let sum = sum_amounts(entries.iter().copied()).saturating_add(first.into());
-            TypedValue::Counter(clamp_count(sum))
+            into.extend_from_slice(&clamp_count(sum).to_le_bytes());
         }
         DataType::Register => match entries.iter().map(|(_, content)| content).max()? {
-            Content::Register { value, .. } => TypedValue::Register(value.to_vec()),
+            Content::Register { value, .. } => write_bytes(value, into),
             _ => return None,
         },
-    })
+    }
+    Some(())
 }
 
 /// Concurrent increments can together exceed the range that each of them has checked.

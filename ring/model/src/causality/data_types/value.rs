@@ -44,6 +44,33 @@ pub enum TypedValue {
     Register(Vec<u8>),
 }
 
+/// A set or a map that borrows from its encoding.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Elements<'a> {
+    /// With [the bytes](TypedValue::to_bytes) of each field.
+    Map(BTreeMap<&'a [u8], Option<Cow<'a, [u8]>>>),
+    Set(BTreeSet<&'a [u8]>),
+}
+
+impl<'a> Elements<'a> {
+    /// `None` for a value of another type.
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let read_field = |reader: &mut Reader<'a>| {
+            if reader.rest().first() == Some(&(DataType::Register as u8)) {
+                return reader.u8().and_then(|_| Some(Some(read_bytes(reader)?.into())));
+            }
+            Some(TypedValue::read(reader, MAX_PATH_FIELDS)?.to_bytes().map(|it| it.to_vec().into()))
+        };
+        let reader = &mut Reader::new(bytes);
+        let elements = match DataType::from_u8(reader.u8()?)? {
+            DataType::Map => Self::Map(read_list(reader, |it| read_bytes(it).zip(read_field(it)))?),
+            DataType::Set => Self::Set(read_list(reader, read_bytes)?),
+            DataType::Counter | DataType::Register => return None,
+        };
+        reader.is_empty().then_some(elements)
+    }
+}
+
 /// Accepts only the digits that a counter would have, so neither `+1` nor `01`.
 pub(super) fn parse_integer(digits: &[u8]) -> Option<i64> {
     const MAX_DIGITS: usize = 20;

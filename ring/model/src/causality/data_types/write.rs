@@ -12,7 +12,7 @@ use super::codec::encode_state;
 use super::conversion::Conversion;
 use super::lifetime::Lifetime;
 use super::mutation::{MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
-use super::path::Targets;
+use super::path::{Targets, list_paths};
 use super::receipts::{Receipt, hash_write};
 use super::removal::{find_read_writes, list_write_targets};
 use super::shares::MAX_DEDUCTION_BYTES;
@@ -102,7 +102,7 @@ pub fn apply_in(
     let mutation = change.value.map(Mutation::decode).transpose()?;
     let mutation = mutation.as_ref();
     let targets = list_write_targets(mutation);
-    let state = TypedState::load(&stored, wall_micros / 1000)?;
+    let state = TypedState::load_for(&stored, wall_micros / 1000, list_paths([&targets]))?;
     if let Some(applied) = find_receipt(&stored, &state, change) {
         into.extend_from_slice(stored_bytes.unwrap_or_default());
         return Ok(applied);
@@ -142,7 +142,8 @@ pub fn apply_parts(
     let parts: Vec<_> =
         parts.iter().map(|it| (it.as_ref(), list_write_targets(it.as_ref()))).collect();
     let (first, targets) = parts.first().ok_or(MutationError::Malformed)?;
-    let state = TypedState::load(&stored, surroundings.wall_micros / 1000)?;
+    let paths = list_paths(parts.iter().map(|(_, targets)| targets));
+    let state = TypedState::load_for(&stored, surroundings.wall_micros / 1000, paths)?;
     let mut write =
         TypedWrite::new((stored, state), change, (*first, targets), issuer, surroundings)?;
     write.state.replace_seen(write.context.vector().clone());

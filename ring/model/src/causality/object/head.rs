@@ -18,7 +18,7 @@ impl ObjectRef<'_> {
     }
 
     /// The encoded object with an empty value; `None` unless it has one sibling.
-    pub(in crate::causality) fn without_value(&self) -> Option<Vec<u8>> {
+    pub fn without_value(&self) -> Option<Vec<u8>> {
         let only = self.find_only_sibling()?;
         let mut bytes = self.bytes[..self.bytes.len() - self.siblings.len()].to_vec();
         SiblingRef { value: &[], ..only }.write(&mut bytes);

@@ -1,13 +1,14 @@
 //! What the proposers of a control core share: ballots, and one turn per leaf.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
 
 use coronet_ring::consensus::{Ballots, Succession};
 use coronet_ring::{Actor, KeyspaceId, Micros, Subpartition};
 
 use crate::node::NodeEnv;
 use crate::node::map::{Map, new_map};
-use crate::node::scripts::new_interpreter;
+use crate::node::scripts::Interpreter;
 
 /// Further rounds would only wait for the replicas, where their timers would start them again.
 const MAX_RUNNING: usize = 256;
@@ -80,7 +81,7 @@ impl Default for Turns {
 impl Turns {
     pub(super) fn ballots(&mut self, env: &impl NodeEnv) -> &mut Ballots {
         self.ballots.get_or_insert_with(|| {
-            Ballots::new(Actor(env.random())).with_interpreter(new_interpreter(env))
+            Ballots::new(Actor(env.random())).with_runner(Rc::new(Interpreter::new(env)))
         })
     }
 

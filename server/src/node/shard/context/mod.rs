@@ -21,7 +21,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use coronet_probe::{Bug, seeded};
-use coronet_ring::consensus::Interpreter;
 use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::quorum::ReplicaSet;
 use coronet_ring::rpc::{ReplicaError, Reply};
@@ -34,7 +33,7 @@ use crate::node::message::control_layout::ControlId;
 use crate::node::message::outbox::Outbox;
 use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, RespNews};
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
-use crate::node::scripts::new_interpreter;
+use crate::node::scripts::Interpreter;
 use crate::node::shard::config::{Limits, ShardConfig};
 use crate::node::{ControlMessage, CoreMessage, LiveSettings, NodeEnv, PendingReply, RespSettings};
 use contention::Contention;
@@ -52,7 +51,7 @@ pub(super) struct Context<E: NodeEnv> {
     is_draining: Cell<bool>,
     counters: Counters,
     contention: Contention,
-    interpreter: Arc<dyn Interpreter>,
+    interpreter: Interpreter,
     outbox: RefCell<Outbox<DataBatch>>,
     /// Requests sent on the fast path, by control core.
     fast_requests: Vec<Cell<u64>>,
@@ -64,7 +63,7 @@ impl<E: NodeEnv> Context<E> {
         let limits = &config.limits;
         let control_cores = usize::from(config.control_layout().control_cores);
         Ok(Context {
-            interpreter: new_interpreter(&env),
+            interpreter: Interpreter::new(&env),
             me: env.core(),
             live: Cell::new(config.live),
             resp: Cell::default(),
@@ -113,8 +112,8 @@ impl<E: NodeEnv> Context<E> {
         self.mask_secret.set(secret);
     }
 
-    pub fn interpreter(&self) -> &dyn Interpreter {
-        &*self.interpreter
+    pub fn interpreter(&self) -> &Interpreter {
+        &self.interpreter
     }
 
     pub fn resp_settings(&self) -> RespSettings {

@@ -9,12 +9,12 @@ pub(super) use take_over::start_take_over;
 use std::rc::Rc;
 
 use crate::node::overload::transit;
+use coronet_lsm::apply_difference;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::garbage::drop_ghosts;
 use coronet_ring::causality::merge::merge_decoded;
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::second_step::is_overtaken;
-use coronet_ring::coordinate::delta::apply_delta;
 use coronet_ring::rpc::register::EncodedRegister;
 use coronet_ring::rpc::{ClientWrite, Durability, Preface, ReplicaError, Reply};
 use coronet_ring::{Cycle, Dot, MergeOutcome, NodeId, ObjectRef, key_hash};
@@ -281,7 +281,7 @@ fn expand_delta(
     stored: Option<&[u8]>,
     delta: &[u8],
 ) -> Result<Vec<u8>, ReplicaError> {
-    let object = stored.and_then(|base| apply_delta(base, delta));
+    let object = stored.and_then(|base| apply_difference(base, delta));
     count(if object.is_some() { &counters.deltas_merged } else { &counters.deltas_refused });
     object.ok_or(ReplicaError::MissingBase)
 }

@@ -19,7 +19,7 @@ use crate::node::shard::engine_key::StoredEntry;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::store::{
     BatchOptions, ClientAck, KeyIssuer, KeyUpdate, Logging, ObjectWrite, OpenKeyspace, Store,
-    UncommittedWrite, is_slow_to_update, weigh_object,
+    UncommittedWrite, has_stored_value, is_slow_to_update, weigh_object,
 };
 use crate::node::{NodeEnv, Operation, PendingReply};
 
@@ -66,6 +66,7 @@ pub(super) struct Scratch {
     pub context: Vec<u8>,
     /// Contribution of the replaced object to the sum of its leaf.
     pub stored_sum: Contribution,
+    has_stored_value: bool,
     #[allow(clippy::vec_box)] // the commit queue takes the boxes
     spare_acks: Vec<Box<ClientAck>>,
 }
@@ -82,6 +83,13 @@ impl Scratch {
         let applied =
             AppliedWrite::new(object, delta, &self.context, applied.hlc, applied.siblings);
         Operation::PutApplied { options: options.clone(), applied, rpc_id }
+    }
+
+    /// Call once the buffer has the object that replaces the entry.
+    pub(super) fn record_replaced<E: NodeEnv>(&mut self, store: &Store<E>, entry: StoredEntry<'_>) {
+        let write = ObjectWrite::new(store.engine(), entry.key, &self.object, entry.stored);
+        (self.stored_sum, self.has_stored_value) = (write.stored_sum, write.has_stored_value);
+        entry.key.clone_into(&mut self.key);
     }
 
     pub(super) fn recycle_ack(&mut self, ack: Box<ClientAck>) {
@@ -134,7 +142,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
     /// `compare` receives the issuer, the old object and the new one.
     pub(super) fn apply_to_cached_copy(
         &self,
-        Scratch { key, object, context, stored_sum, .. }: &mut Scratch,
+        Scratch { key, object, context, stored_sum, has_stored_value: has_value, .. }: &mut Scratch,
         issuing: Issuing,
         compare: impl FnOnce(&KeyIssuer<'_, E>, &ObjectRef<'_>, &[u8]),
     ) -> coronet_lsm::Result<Option<Result<Applied, ChangeError>>> {
@@ -159,6 +167,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
             // The result is large, so it is encoded where it is.
             match issuer.apply(change, write.repetition, object) {
                 Ok(ref applied) => {
+                    *has_value = has_stored_value(object, &old);
                     compare(&issuer, &old, object);
                     self.encode_context((change, applied), issuing, context).map(Some)
                 }
@@ -211,6 +220,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
             key_hash: self.write.key_hash,
             bytes: &scratch.object,
             stored_sum: scratch.stored_sum,
+            has_stored_value: scratch.has_stored_value,
         };
         let durability = self.write.options.durability;
         let options =
@@ -257,17 +267,15 @@ impl<E: NodeEnv> QueuedWrite<E> {
         }
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.object.clear();
-        scratch.stored_sum = ObjectWrite::new(store.engine(), engine_key, &[], stored).stored_sum;
         let entry = StoredEntry { key: engine_key, stored };
         let issuer = KeyIssuer { dots: store.dots(), keyspace, entry };
         let change = &write.to_change();
         let applied = issuer.apply(change, write.repetition, &mut scratch.object)?;
-        scratch.key.clear();
-        scratch.key.extend_from_slice(engine_key);
+        scratch.record_replaced(store, entry);
         let local = LocalWrite { store, keyspace: keyspace.as_ref(), write };
         let applied =
             local.encode_context((change, &applied), Issuing::OnlyCopy, &mut scratch.context)?;
         local.store_only_copy(scratch, applied, reply)?;
-        Ok(scratch.object.clone())
+        Ok(std::mem::take(&mut scratch.object))
     }
 }

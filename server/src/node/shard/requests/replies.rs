@@ -85,7 +85,7 @@ impl<E: NodeEnv> Replies<E> {
             return self.relay(client, completion);
         };
         let (reply, env) = (&client.reply, self.context.env());
-        let excerpt = self.cut_excerpt(client.hash, found.object.as_deref(), client.selection());
+        let excerpt = completion.result.as_ref().ok().and_then(|it| self.cut_found(client, it));
         let object = excerpt.as_deref().or(found.object.as_deref());
         let header = reply.build_quorum_header(Status::Ok, &completion.acks, env.now());
         self.connections.send_reply(reply, |out| {
@@ -156,6 +156,12 @@ impl<E: NodeEnv> Replies<E> {
         self.cut_large_object(hash, stored, selection)
     }
 
+    /// Cutting an excerpt again would replace the index of its object.
+    fn cut_found(&self, client: &ClientReply, success: &Success) -> Option<Vec<u8>> {
+        let Success::Read(found) = success else { return None };
+        self.cut_excerpt(client.hash, found.object.as_deref(), client.selection())
+    }
+
     #[inline(never)]
     fn cut_large_object(&self, hash: u64, stored: &[u8], selection: &[u8]) -> Option<Vec<u8>> {
         self.cutter.borrow_mut().cut(hash, stored, &Selection::decode(selection)?)
@@ -187,7 +193,7 @@ impl<E: NodeEnv> Replies<E> {
             }
             (Success::Read(found) | Success::Confirmed(found), _) => {
                 let object = found.object.as_deref();
-                let excerpt = self.cut_excerpt(client.hash, object, client.selection());
+                let excerpt = self.cut_found(client, success);
                 let view = self.build_view_at(client, found.tested_at);
                 write_reply(&client.reply, header, view, excerpt.as_deref().or(object), out)?;
             }

@@ -4,7 +4,7 @@
 //! between. If the object is in memory, both happen without a pause and no lock is needed. If it
 //! is on disk, the key is locked during the read and further updates queue. An
 //! [`ingestion`](super::ingestion) locks its keys, too. So does an update of a large typed value,
-//! which takes milliseconds: the core serves other requests between two of those.
+//! which can take milliseconds: the core serves other requests between two of those.
 //!
 //! An update that comes with a [`Replacement`] may get the head of a large object in its place.
 
@@ -26,7 +26,7 @@ use crate::node::map::{Map, new_map};
 use crate::node::task_pool::{Job, TaskPool};
 
 const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// A typed value of this size takes about 0.1 ms to decode and encode.
+/// Concurrent typed values of this size take about 0.1 ms to decode and encode.
 const MIN_SLOW_BYTES: usize = 16 << 10;
 /// The buffer of a larger stored copy is not reused.
 const MAX_RETAINED_COPY_BYTES: usize = 1 << 20;

@@ -31,6 +31,7 @@ pub(super) mod prefix_scan;
 mod quarantine;
 mod reader;
 mod registers;
+mod revisions;
 mod successors;
 mod summaries;
 mod sums;
@@ -51,6 +52,7 @@ pub(super) use reader::{
     to_leaf_mask,
 };
 pub(super) use registers::RegisterId;
+pub(super) use revisions::has_stored_value;
 pub(super) use sums::{ObjectWrite, TallyRef, weigh_object};
 pub(super) use write::{BatchOptions, UncommittedWrite};
 

@@ -25,6 +25,7 @@ use coronet_ring::{Expiry, ObjectRef, PartitionId, key_hash};
 
 use super::keyspaces::OpenKeyspace;
 use super::reader::EngineReader;
+use super::revisions::has_stored_value;
 use crate::node::NodeEnv;
 use crate::node::shard::engine_key::{to_partition, to_user_key};
 use tallies::SumsId;
@@ -40,6 +41,8 @@ pub(in crate::node::shard) struct ObjectWrite<'a> {
     pub bytes: &'a [u8],
     /// What the replaced object has added to the sums of its leaf.
     pub stored_sum: Contribution,
+    /// See [`has_stored_value`].
+    pub has_stored_value: bool,
     /// `bytes` decoded, if the caller has that.
     pub decoded: Option<&'a ObjectRef<'a>>,
 }
@@ -65,7 +68,8 @@ impl<'a> ObjectWrite<'a> {
     ) -> Self {
         let key_hash = key_hash(to_user_key(key));
         let stored_sum = stored.map(|it| weigh_object(engine, key_hash, it)).unwrap_or_default();
-        ObjectWrite { key, key_hash, bytes, stored_sum, decoded: None }
+        let has_stored_value = stored.is_some_and(|it| has_stored_value(bytes, it));
+        ObjectWrite { key, key_hash, bytes, stored_sum, has_stored_value, decoded: None }
     }
 
     #[inline]

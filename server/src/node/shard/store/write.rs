@@ -23,6 +23,7 @@ use super::garbage::{
 use super::hints::{HintLocation, HintValue, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
 use super::registers::RegisterId;
+use super::revisions::choose_mark;
 use super::sums::ObjectWrite;
 use crate::node::counters::count;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition, to_user_key};
@@ -78,7 +79,9 @@ impl<E: NodeEnv> Store<E> {
         let decoded = write.decode();
         let change = write.to_change(&self.reader, &decoded);
         let sync_mode = to_sync_mode(options.durability);
-        if batch.is_empty() && options.hint_for.is_none() && self.is_plain_entry(keyspace, &decoded)
+        if batch.is_empty()
+            && options.hint_for.is_none()
+            && self.is_plain_entry(keyspace, write, &decoded)
         {
             self.record_object(keyspace, write);
             let commit = keyspace.write_entry(write, &decoded, &change, sync_mode)?;
@@ -160,9 +163,9 @@ impl<E: NodeEnv> Store<E> {
         }
         self.record_object(keyspace, write);
         if bytes.len() >= WriteBatch::MIN_REVISION_BYTES
-            && object.siblings().any(|sibling| sibling.typed)
+            && let Some(mark) = choose_mark(write, object)
         {
-            batch.mark_revisions();
+            mark(batch);
         }
         if object.is_deleted() {
             batch.accept_when_full();
@@ -172,9 +175,14 @@ impl<E: NodeEnv> Store<E> {
 
     /// Whether [`Self::stage_object`] would add only the entry and its sums, and mark nothing.
     #[inline]
-    fn is_plain_entry(&self, keyspace: &OpenKeyspace<E>, object: &ObjectRef<'_>) -> bool {
+    fn is_plain_entry(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        write: ObjectWrite<'_>,
+        object: &ObjectRef<'_>,
+    ) -> bool {
         !object.is_empty()
-            && !object.has_typed_sibling()
+            && choose_mark(write, object).is_none()
             && !has_garbage(object)
             && !self.needs_expiry_marker(keyspace, object)
     }

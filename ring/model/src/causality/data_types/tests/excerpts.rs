@@ -22,6 +22,7 @@ fn retain_names(mut value: TypedValue, names: &[&[u8]]) -> Option<TypedValue> {
 pub(super) fn check_excerpts(object: &ObjectRef<'_>, now: u64) {
     let typed = object.siblings().filter(|sibling| sibling.typed);
     let keys = typed.flat_map(|it| codec::decode_state(it.value).unwrap().entries.into_keys());
+    check_outline(object, now);
     let names: BTreeSet<_> = keys.map(|key| read_step(key.path, 0).unwrap().name).collect();
     let names: Vec<_> = names.into_iter().rev().step_by(3).chain([&b"absent"[..]; 2]).collect();
     for data_type in [DataType::Set, DataType::Map] {
@@ -34,6 +35,56 @@ pub(super) fn check_excerpts(object: &ObjectRef<'_>, now: u64) {
             assert_eq!(read_value(&ObjectRef::decode(&excerpt).unwrap(), now), Ok(expected));
         }
     }
+}
+
+fn check_outline(object: &ObjectRef<'_>, now: u64) {
+    let (selection, whole) =
+        (Selection::Outline(Outline::NO_BYTES), encode_value(object, now).unwrap());
+    assert_eq!(read_value(object, now).unwrap().map(|value| value.encode()), whole);
+    let part = read_part(object, now, &selection).unwrap();
+    assert_eq!(part.map(|it| it.data_type() as u8), whole.as_ref().map(|encoded| encoded[0]));
+    if let Some(excerpt) = ExcerptCutter::new(0).cut(0, object.as_bytes(), &selection) {
+        let only = ObjectRef::decode(&excerpt).unwrap().find_only_sibling().unwrap();
+        let outline = Outline::decode(only.value).filter(|it| it.data_type.is_some());
+        let expected = whole.as_deref().and_then(|it| Outline::of_typed(it, Outline::NO_BYTES));
+        assert_eq!(outline.filter(|_| !only.expiry.has_passed(now)), expected);
+    }
+}
+
+#[test]
+fn outline_has_the_length_and_the_range_of_plain_bytes() {
+    let [mut replica] = create_replicas();
+    replica.apply_change(Change { value: Some(b"0123456789"), ..Change::default() }).unwrap();
+    for (first, last, bytes) in
+        [(2, 4, "234"), (-3, -1, "789"), (8, 99, "89"), (-1, -5, ""), (1, 0, "")]
+    {
+        let selection = Selection::encode_outline(first..=last);
+        let selection = Selection::decode(&selection).unwrap();
+        let excerpt =
+            ExcerptCutter::new(0).cut(0, replica.object().as_bytes(), &selection).unwrap();
+        let only = ObjectRef::decode(&excerpt).unwrap().find_only_sibling().unwrap();
+        let expected = Outline { data_type: None, size: 10, bytes: bytes.as_bytes().into() };
+        assert_eq!(Outline::decode(only.value), Some(expected));
+    }
+}
+
+#[test]
+fn samples_have_different_members_and_favor_none() {
+    let [mut replica] = create_replicas();
+    replica.mutate(Mutation::add_members((0..50_u8).map(|n| [n]))).unwrap();
+    let draw =
+        |count, seed| match read_part(&replica.object(), 0, &Selection::Sample { count, seed }) {
+            Ok(Some(TypedValue::Set(members))) => members,
+            other => panic!("{other:?}"),
+        };
+    let mut draws = [0; 50];
+    for seed in 0..1000 {
+        let members = draw(5, seed);
+        assert_eq!(members.len(), 5);
+        members.iter().for_each(|member| draws[usize::from(member[0])] += 1);
+    }
+    assert!(draws.iter().all(|count| (60..140).contains(count)), "{draws:?}");
+    assert_eq!(draw(13, 0).len(), 50);
 }
 
 fn cut_member(
@@ -92,7 +143,14 @@ fn mutation_outdates_the_index() {
 fn selection_is_whole_names_of_one_collection() {
     let [set, map] = [DataType::Set, DataType::Map].map(|it| Selection::encode(it, ["a"]));
     assert_eq!(set, b"\x02\x01\0\0\0a");
-    for malformed in [&[][..], &set[..5], &[3], &[&set[..], &map].concat()] {
+    for malformed in [
+        &[][..],
+        &set[..5],
+        &[3],
+        &[5, 0],
+        &Selection::encode_sample(0, 0),
+        &[&set[..], &map].concat(),
+    ] {
         assert_eq!(Selection::decode(malformed), None);
     }
 }

@@ -182,7 +182,7 @@ proptest! {
         let state = replica.object().siblings().next().unwrap().value.to_vec();
         for mut bytes in [state, mutation.encode(), replica.value().unwrap().encode()] {
             *at.get_mut(&mut bytes) = byte;
-            let _ = codec::decode_state(&bytes).map(|state| state.build_value());
+            let _ = codec::decode_state(&bytes).map(|state| state.encode_value());
             let _ = Mutation::decode(&bytes);
             let _ = TypedValue::decode(&bytes);
         }

@@ -6,11 +6,14 @@ mod exactness;
 mod excerpts;
 mod histories;
 mod lifetimes;
+mod splices;
 mod together;
 mod wear;
 
 use std::cell::Cell;
 use std::rc::Rc;
+
+pub(super) use splices::can_splice;
 
 use super::*;
 use crate::causality::update::{self, Attempt, Change, ChangeError, WriteKind};
@@ -81,7 +84,9 @@ impl Replica {
         let stored = self.copy.as_deref();
         let mut object = Vec::new();
         let applied = match is_typed_write(stored, &change) {
-            true => apply_in(stored, &change, issuer, surroundings, &mut object)?,
+            true => splices::compare(&mut object, |into| {
+                apply_in(stored, &change, issuer, surroundings, into)
+            })?,
             false => update::apply(stored, &change, last_dot, now, &mut object)?,
         };
         applied.encode_reply(0, 0).unwrap();

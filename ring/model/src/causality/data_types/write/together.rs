@@ -12,6 +12,7 @@ use std::mem::discriminant;
 use super::{Issuer, Surroundings, TypedWrite, find_receipt};
 use crate::causality::update::{AppliedChange, Change, ChangeError, WriteKind, issue_dot};
 use crate::data_types::mutation::{MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
+use crate::data_types::path::list_paths;
 use crate::data_types::removal::list_write_targets;
 use crate::data_types::state::TypedState;
 use crate::{Hlc, ObjectRef};
@@ -92,7 +93,8 @@ fn apply_all(
     into: &mut Vec<u8>,
 ) -> Result<AppliedGroup, usize> {
     let targets: Vec<_> = mutations.iter().map(|it| list_write_targets(Some(it))).collect();
-    let state = TypedState::load(&stored, surroundings.wall_micros / 1000).map_err(|_| 0_usize)?;
+    let now = surroundings.wall_micros / 1000;
+    let state = TypedState::load_for(&stored, now, list_paths(&targets)).map_err(|_| 0_usize)?;
     let first = (mutations.first(), &targets[0]);
     let mut write = TypedWrite::new((stored, state), &changes[0], first, issuer, surroundings)
         .map_err(|_| 0_usize)?;

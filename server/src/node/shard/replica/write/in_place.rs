@@ -12,8 +12,8 @@ use coronet_ring::{MergeOutcome, ObjectRef, key_hash};
 use crate::node::NodeEnv;
 use crate::node::shard::engine_key::to_user_key;
 use crate::node::shard::store::{
-    BatchOptions, ObjectWrite, OpenKeyspace, RegisterId, Store, UncommittedWrite, is_worn,
-    weigh_object,
+    BatchOptions, ObjectWrite, OpenKeyspace, RegisterId, Store, UncommittedWrite, has_stored_value,
+    is_worn, weigh_object,
 };
 
 /// The object of a record or a commit that has passed its checks.
@@ -42,7 +42,7 @@ impl<E: NodeEnv> IncomingCopy<'_, E> {
         }
         let key_hash = key_hash(to_user_key(key));
         // The state of a typed value has earlier mutations too, so only the change of its size counts.
-        let mut old_state_bytes = 0;
+        let (mut old_state_bytes, mut has_value) = (0, false);
         let read = keyspace.tree.get_latest_cached(key, |stored| {
             let own = stored.map(ObjectRef::skim).transpose().ok()?;
             let base =
@@ -54,6 +54,7 @@ impl<E: NodeEnv> IncomingCopy<'_, E> {
                 let state = own.and_then(|own| own.siblings().find(|old| old.typed));
                 old_state_bytes = state.map_or(0, |old| old.value.len());
             }
+            has_value = own.as_ref().is_some_and(|own| has_stored_value(bytes, own));
             store.dots().compare_own_dots(keyspace, key, own.as_ref(), &object);
             let weigh = || weigh_object(store.engine(), key_hash, &own.unwrap_or_default());
             let sent = base.and_then(|base| base.sum).map(to_contribution);
@@ -67,7 +68,14 @@ impl<E: NodeEnv> IncomingCopy<'_, E> {
         store.dots().observe_timestamp(sibling.hlc);
         let logging = store.choose_logging(keyspace, key, sibling.hlc);
         let options = BatchOptions { logging, hint_for: None, durability, register };
-        let write = ObjectWrite { key, key_hash, bytes, stored_sum, decoded: Some(&object) };
+        let write = ObjectWrite {
+            key,
+            key_hash,
+            bytes,
+            stored_sum,
+            has_stored_value: has_value,
+            decoded: Some(&object),
+        };
         let written = store.write_object(keyspace, write, options).ok()?;
         keyspace.client_data.record_write(key, sibling.value.len().abs_diff(old_state_bytes));
         Some(written)

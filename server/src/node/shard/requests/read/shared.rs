@@ -23,7 +23,7 @@ use super::Reads;
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, Operation};
 use crate::node::overload::expected_size::ExpectedSize;
-use crate::node::shard::completion::Success;
+use crate::node::shard::completion::{FoundObject, Success};
 use crate::node::shard::connections::MIN_LARGE_BYTES;
 use crate::node::shard::context::{HEDGE_DELAY, READ_FAILOVER_DELAY};
 use crate::node::shard::error::RequestError;
@@ -268,8 +268,10 @@ impl<E: NodeEnv> Reads<E> {
         self.start_waiting();
         completed.as_mut().await;
         let Some(mut completion) = completed.take_output() else { return };
-        if let Ok(Success::Confirmed(found)) = &mut completion.result {
-            found.object = own_copy.or(found.object.take());
+        if let Ok(Success::Confirmed(FoundObject { tested_at, .. })) = completion.result
+            && own_copy.is_some()
+        {
+            completion.result = Ok(Success::Read(FoundObject { object: own_copy, tested_at }));
         }
         if let Ok(Success::Read(found) | Success::Confirmed(found)) = &completion.result {
             self.shared

@@ -29,7 +29,7 @@ use crate::node::shard::requests::pace::measure_timeout;
 use crate::node::shard::requests::plan::{Issuing, choose_issuing};
 use crate::node::shard::requests::router::HashedKey;
 use crate::node::shard::store::{
-    KeyIssuer, KeyUpdate, ObjectWrite, OpenKeyspace, UpdateId, build_delta, is_slow_to_update,
+    KeyIssuer, KeyUpdate, OpenKeyspace, UpdateId, build_delta, is_slow_to_update,
 };
 use crate::node::{ClientReply, NodeEnv, Operation, PendingReply};
 
@@ -249,9 +249,7 @@ impl<E: NodeEnv> Writes<E> {
         let group = self.build_object(members, entry, issuing, &mut scratch.object)?;
         let count = group.results.len();
         self.store.reserve_dots(to_partition(entry.key), count).ok()?;
-        entry.key.clone_into(&mut scratch.key);
-        scratch.stored_sum =
-            ObjectWrite::new(self.store.engine(), entry.key, &[], entry.stored).stored_sum;
+        scratch.record_replaced(&self.store, entry);
         // The task has the latest deadline.
         let last = members.range(..count).max_by_key(|member| member.write.options.deadline)?;
         let QueuedWrite { keyspace, write, .. } = last;
@@ -290,7 +288,7 @@ impl<E: NodeEnv> Writes<E> {
         self.context
             .env()
             .spawn(TaskClass::Foreground, Rc::clone(self).relay_results(task, replies));
-        Some(scratch.object.clone())
+        Some(std::mem::take(&mut scratch.object))
     }
 
     /// Applies the first members that ask for the same acknowledgments.

@@ -1,6 +1,7 @@
 //! Applies a write that a coordinator has sent: with the copies of other replicas, as a repetition,
 //! or as the second step of a blind write.
 
+use coronet_lsm::encode_difference;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::merge::merge_all;
 use coronet_ring::causality::repetition::{
@@ -10,7 +11,6 @@ use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::second_step::{FirstStep, SecondStep};
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{AppliedChange, Change, ChangeError, WriteKind};
-use coronet_ring::coordinate::delta::encode_delta;
 use coronet_ring::data_types::{MutationError, can_lack_read_increments};
 use coronet_ring::rpc::{
     AppliedWrite, ClientWrite, Note, OwnedNote, Preface, ReplicaError, Reply, WriteResult,
@@ -23,6 +23,9 @@ use crate::node::NodeEnv;
 use crate::node::shard::engine_key::{StoredEntry, to_partition, to_user_key};
 use crate::node::shard::store::key_locks::is_slow_to_update;
 use crate::node::shard::store::keyspaces::OpenKeyspace;
+
+/// A smaller saving of a delta is not worth the extra round trip to a replica that lacks the base.
+const MIN_SAVED_BYTES: usize = 1024;
 
 /// Why a replica does not apply a client's write.
 pub(in crate::node::shard) enum NotApplied {
@@ -241,7 +244,9 @@ pub(in crate::node::shard) fn build_delta(
     stored: Option<&[u8]>,
     object: &[u8],
 ) -> Option<Vec<u8>> {
-    encode_delta(stored.filter(|_| kind.is_mutation())?, object)
+    let base = stored.filter(|base| kind.is_mutation() && base.len() >= MIN_SAVED_BYTES)?;
+    Some(encode_difference(base, object))
+        .filter(|delta| delta.len() + MIN_SAVED_BYTES <= object.len())
 }
 
 /// The repair of a large value waits in the queue of its key. A removal that passes it would not

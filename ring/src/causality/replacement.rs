@@ -86,8 +86,8 @@ mod tests {
 
     use super::*;
     use crate::causality::merge::merge;
-    use crate::causality::tests::{build_put, create_object};
     use crate::causality::update::{Attempt, apply};
+    use crate::test_objects::{build_put, create_object};
     use crate::{Actor, Dot, Hlc};
 
     /// Two replicas take random writes and exchange their objects. Returns how often a head stood

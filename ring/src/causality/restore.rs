@@ -154,8 +154,8 @@ fn rename_object(part: &ObjectRef<'_>, salt: u64) -> Result<Object, ObjectError>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::causality::tests::write_object;
     use crate::merge_all;
+    use crate::test_objects::write_object;
 
     fn write_value(stored: Option<&[u8]>, value: Option<&[u8]>) -> Vec<u8> {
         write_object(stored, &Change { value, ..Change::default() }, Dot::new(Actor(1), 0), Hlc(5))
