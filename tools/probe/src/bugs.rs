@@ -84,6 +84,8 @@ crate::named_enum! {
         ExpiryRewritesValue = "expiry-rewrites-value",
         /// The token of a repeated write is forgotten after four later writes.
         PinnedTokenForgotten = "pinned-token-forgotten",
+        /// A failover looks for its token only in the object.
+        FailoverAppliedTwice = "failover-applied-twice",
         /// The clock by which values expire follows a brief jump of the wall clock.
         ClockSpikeTrusted = "clock-spike-trusted",
         /// A node uses its own clock, although the majority disagrees.

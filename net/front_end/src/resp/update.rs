@@ -155,7 +155,8 @@ impl UpdateTask {
 
     fn on_read(&mut self, id: u64, found: &GetReply<'_>, requests: &mut Requests<'_>) {
         let newest = find_newest_sibling(found);
-        let range = if self.update.reply == WriteReply::OldValue { 0..=i64::MAX } else { FIRST_BYTES };
+        let range =
+            if self.update.reply == WriteReply::OldValue { 0..=i64::MAX } else { FIRST_BYTES };
         let outline = newest.as_ref().and_then(|sibling| read_outline(sibling, range));
         let is_typed = outline.as_ref().is_none_or(|outline| outline.data_type.is_some());
         let value = outline.filter(|it| !it.is_collection()).map(|it| it.bytes.into_owned());

@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 use super::expiry::Expiry;
 use super::hlc::Hlc;
-use super::object::{self, ObjectRef, SiblingList, SiblingRef, Token};
+use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef, Token};
 use super::pinned::PINNED_AGE_MICROS;
 use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
 use super::token_clock::TokenClock;
@@ -54,12 +54,22 @@ impl Repetition {
             return Err(ChangeError::TooOld);
         }
         let unpinned = std::mem::take(object);
-        let unpinned = ObjectRef::decode(&unpinned)?;
-        let siblings: SiblingList<'_> = unpinned.siblings().collect();
-        let mut superseded = unpinned.superseded();
-        self.pin_token(&mut superseded, (token, applied.hlc), now);
+        Ok(self.encode_pinned(&ObjectRef::decode(&unpinned)?, (token, applied.hlc), now, object)?)
+    }
+
+    /// Appends the object to `into`, with the token of a write that it has seen.
+    pub fn encode_pinned(
+        self,
+        object: &ObjectRef<'_>,
+        write: (&Token, Hlc),
+        now: TokenClock,
+        into: &mut Vec<u8>,
+    ) -> Result<(), ObjectError> {
+        let siblings: SiblingList<'_> = object.siblings().collect();
+        let mut superseded = object.superseded();
+        self.pin_token(&mut superseded, write, now);
         superseded.prune_tokens(&siblings);
-        Ok(object::encode(&unpinned.context(), &siblings, &superseded, object)?)
+        object::encode(&object.context(), &siblings, &superseded, into)
     }
 
     /// A failover whose earlier attempt may have expired counts its time to live from that attempt,

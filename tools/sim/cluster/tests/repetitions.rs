@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use coronet_lsm::env::Env;
 use coronet_net::codec::{DeleteBody, PutBody, PutReply, Request};
 use coronet_net::{ErrorCode, Mutation, Quorum, RequestFlags, RequestHeader, Status};
+use coronet_probe::Bug;
+use futures_util::future::{join, join_all};
 
 use crate::script::Script;
-use crate::support::build_put;
+use crate::support::{assert_holds_only_without, build_put};
 
 const DELETE: Request<'_> = Request::Delete(DeleteBody { key: b"k", context: &[] });
 
@@ -140,4 +143,45 @@ fn change_of_expiry_reaches_the_first_attempt_of_a_retried_write() {
     let read = |command| [0, 1].map(|apart| read_after_expiry_of_twin(apart, command));
     assert_eq!(read("GET k"), ["$-1", "$-1"]);
     assert_eq!(read("EXPIRE k 9000"), ["v", "v"], "the longer of two concurrent changes wins");
+}
+
+/// The first replica has applied a write, and its answer to the coordinator takes a second. Meanwhile
+/// its own clients replace the value six times. Returns whether the value stays away.
+fn replace_during_failover(script: &Script, coordinator: usize, is_blind: bool) -> bool {
+    let issuer = (coordinator + 1) % 3;
+    script.set_delay(1000);
+    script.world.peer_network.slow_down(issuer, coordinator, 1000);
+    let env = script.client_env();
+    let keys = Vec::from_iter((0..12).map(|n| [coordinator as u8, u8::from(is_blind), n]));
+    let put = async |host, key: &[u8], number: u8| {
+        let value = &[number];
+        let request = build_put(key, value);
+        let mut header = RequestHeader { w: Quorum(1), ..RequestHeader::new(request.op(), 0) };
+        header.consistency.lww = is_blind || number > 0;
+        assert_eq!(
+            script.send(host, &request, &header, Some(&[number; 16])).await.header.status,
+            Status::Ok
+        );
+    };
+    script.block_on(join_all(keys.iter().map(|key| {
+        join(put(coordinator, key, 0), async {
+            for number in 1..=6 {
+                env.sleep(Duration::from_millis(30)).await;
+                put(issuer, key, number).await;
+            }
+        })
+    })));
+    script.set_delay(1000);
+    script.block_on(env.sleep(Duration::from_secs(3)));
+    keys.iter().all(|key| !script.read_all(key).1.contains(&vec![0]))
+}
+
+#[test]
+fn failover_brings_back_no_value_whose_token_a_busy_key_has_forgotten() {
+    for is_blind in [false, true] {
+        assert_holds_only_without(Bug::FailoverAppliedTwice, |bug| {
+            let script = Script::start_with_bug("N=2", 3600, bug);
+            (0..3).all(|coordinator| replace_during_failover(&script, coordinator, is_blind))
+        });
+    }
 }

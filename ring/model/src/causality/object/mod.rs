@@ -43,7 +43,7 @@ use super::context::{CausalContext, EntryCounts, MAX_DOTS, MAX_VECTOR_ENTRIES, e
 use super::dot::{DOT_BYTES, Dot, read_sorted};
 use super::expiry::Expiry;
 use super::hlc::Hlc;
-use super::superseded::SupersededWrites;
+use super::superseded::{self, SupersededWrites};
 use super::vector::VersionVector;
 use crate::bytes::{Reader, describe_version};
 use crate::extensions::{self, ExtensionError, ExtensionWriter};
@@ -296,6 +296,13 @@ impl<'a> ObjectRef<'a> {
             },
         );
         superseded
+    }
+
+    /// The timestamp and the hash of the token of each superseded write that the object remembers,
+    /// oldest first. Omits pinned tokens.
+    #[inline]
+    pub fn list_superseded_tokens(&self) -> impl DoubleEndedIterator<Item = (Hlc, u64)> + use<'a> {
+        superseded::list_tokens(self.extensions)
     }
 
     /// False if no write of a sibling had a context with entries.

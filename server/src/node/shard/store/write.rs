@@ -85,6 +85,7 @@ impl<E: NodeEnv> Store<E> {
         {
             self.record_object(keyspace, write);
             let commit = keyspace.write_entry(write, &decoded, &change, sync_mode)?;
+            self.dots.record_object(write.key_hash, &decoded);
             self.ledger.record_write(keyspace, to_partition(key), &change);
             self.registers.record_change(to_partition(key), change.leaf, &commit);
             return Ok(UncommittedWrite { commit, sync_mode, hint: None });
@@ -98,6 +99,7 @@ impl<E: NodeEnv> Store<E> {
             self.leftovers.spare_object(keyspace.id, key);
         }
         let commit = keyspace.tree.writable().write(batch, sync_mode)?;
+        self.dots.record_object(write.key_hash, &decoded);
         self.ledger.record_write(keyspace, to_partition(key), &change);
         self.registers.record_change(to_partition(key), change.leaf, &commit);
         if let Some(&(id, register)) = options.register {

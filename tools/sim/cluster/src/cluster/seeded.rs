@@ -29,6 +29,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::ConversionRetainsDeleted,
         Bug::ExtensionNotReserved,
         Bug::GivenTokenNotAgreed,
+        Bug::FailoverAppliedTwice,
         Bug::MissedRunIgnored,
         Bug::FlushLosesSums,
         Bug::TableCutAfterSync,

@@ -9,6 +9,7 @@ use coronet_ring::causality::repetition::{
 };
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::second_step::{FirstStep, SecondStep};
+use coronet_ring::causality::token_clock::TokenClock;
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{AppliedChange, Change, ChangeError, WriteKind};
 use coronet_ring::data_types::{MutationError, can_lack_read_increments};
@@ -141,11 +142,31 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         let other_form = is_given.then(|| find_other_form(self.entry.stored, change)).flatten();
         let change = Change { token: other_form.as_ref().or(change.token), ..*change };
         let change = &repetition.limit_lifetime(&change);
-        let applied = self.dots.apply_change(self.keyspace, self.entry, change, object);
-        let applied = applied.map_err(|error| guard_refusal(self.entry.stored, change, error))?;
         let now = self.dots.read_token_clock();
-        repetition.guard_write(self.entry.stored, (change, &applied), now, object)?;
+        let recalled = self.recall_attempt(change, repetition, now);
+        let entry = StoredEntry { stored: recalled.as_deref().or(self.entry.stored), ..self.entry };
+        let applied = self.dots.apply_change(self.keyspace, entry, change, object);
+        let applied = applied.map_err(|error| guard_refusal(entry.stored, change, error))?;
+        repetition.guard_write(entry.stored, (change, &applied), now, object)?;
         Ok(applied)
+    }
+
+    /// The stored object with the token of a failover, if it has forgotten the first attempt. Any other
+    /// repetition is then refused.
+    fn recall_attempt(
+        &self,
+        change: &Change<'_>,
+        repetition: Repetition,
+        now: TokenClock,
+    ) -> Option<Vec<u8>> {
+        let is_failover = repetition == Repetition::Failover && change.kind == WriteKind::Plain;
+        let token = change.token.filter(|_| is_failover && !seeded(Bug::FailoverAppliedTwice))?;
+        let stored = ObjectRef::decode(self.entry.stored?).ok()?;
+        let key_hash = key_hash(to_user_key(self.entry.key));
+        let written = self.dots.recent_writes.find_forgotten(key_hash, token, &stored)?;
+        let mut recalled = Vec::new();
+        repetition.encode_pinned(&stored, (token, written), now, &mut recalled).ok()?;
+        Some(recalled)
     }
 
     /// Whether the write needs the copies of other replicas, which may have extended a value that

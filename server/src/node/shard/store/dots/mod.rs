@@ -10,6 +10,7 @@ mod actors;
 mod clock;
 mod incarnation;
 mod issuer;
+mod recent_writes;
 mod wear;
 
 pub(super) use actors::Actors;
@@ -26,7 +27,7 @@ use coronet_ring::causality::apply::{Author, WriteClass};
 use coronet_ring::causality::token_clock::TokenClock;
 use coronet_ring::causality::update::{AppliedChange, Attempt, Change, ChangeError};
 use coronet_ring::data_types::{self, AppliedGroup, Issuer, Surroundings};
-use coronet_ring::{Dot, Hlc, KeyspaceId, PartitionId};
+use coronet_ring::{Dot, Hlc, KeyspaceId, ObjectRef, PartitionId};
 
 use super::expiring::ExpiringKeyspaces;
 use super::garbage::GarbageIndex;
@@ -36,6 +37,7 @@ use crate::node::message::ClusterTime;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{StoredEntry, to_partition};
 use clock::ShardClock;
+use recent_writes::RecentWrites;
 
 pub(in crate::node::shard) struct Dots<E: NodeEnv> {
     context: Rc<Context<E>>,
@@ -44,6 +46,7 @@ pub(in crate::node::shard) struct Dots<E: NodeEnv> {
     expiring: Rc<ExpiringKeyspaces>,
     actors: Actors<E>,
     clock: RefCell<ShardClock>,
+    recent_writes: RecentWrites,
 }
 
 impl<E: NodeEnv> Dots<E> {
@@ -62,11 +65,20 @@ impl<E: NodeEnv> Dots<E> {
             expiring: Rc::clone(expiring),
             clock: RefCell::new(clock),
             actors,
+            recent_writes: RecentWrites::default(),
         }
     }
 
     pub(super) fn actors(&self) -> &Actors<E> {
         &self.actors
+    }
+
+    /// Call once the object is stored. Only a node with peers gets failovers.
+    #[inline]
+    pub(super) fn record_object(&self, key_hash: u64, object: &ObjectRef<'_>) {
+        if self.context.has_peers() {
+            self.recent_writes.record_object(key_hash, object);
+        }
     }
 
     /// Issues all further dots under actors that no object has yet.
