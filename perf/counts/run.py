@@ -38,8 +38,14 @@ COLD_OPTIONS = "--keys 5000 --cache 256KiB --memtable 512KiB"
 ORDERED_REQUESTS = {"ordered PUT": "quorum PUT"}
 ORDERED_OPTIONS = "--keys 50000 --linearizable"
 # The same as commands of Redis clients, likewise.
-REDIS_REQUESTS = {"Redis GET": "GET hit", "Redis SET": "durable PUT"}
-REDIS_OPTIONS = "--keys 1000 --redis"
+ALONE = "--connections 1 --depth 1"
+REDIS_REQUESTS = {
+    "Redis GET": ("GET hit", "--keys 1000 --redis strings"),
+    "Redis SET": ("durable PUT", "--keys 1000 --redis strings"),
+    "HSET among 10,000 fields": ("durable PUT", f"--keys 1 --empty --value-size 20 --redis hashes {ALONE}"),
+    "EXPIRE of 60 kB": ("durable PUT", f"--keys 10 --value-size 60000 --redis extensions {ALONE}"),
+    "EVAL of a rate limiter": ("durable PUT", f"--keys 10 --empty --redis scripts {ALONE}"),
+}
 # A count fails above this factor of its baseline, plus the rounding of the baseline.
 TOLERANCES = {"instructions": 1.02, "allocations": 1.02, "system calls": 2}
 ROUNDING = 0.01
@@ -97,8 +103,8 @@ def count_requests(build):
             counts[name] = count_simulated(simulator, *REQUESTS[cached], COLD_OPTIONS)
         for name, plain in ORDERED_REQUESTS.items():
             counts[name] = count_simulated(simulator, *REQUESTS[plain], ORDERED_OPTIONS)
-        for name, binary in REDIS_REQUESTS.items():
-            counts[name] = count_simulated(simulator, *REQUESTS[binary], REDIS_OPTIONS)
+        for name, (binary, options) in REDIS_REQUESTS.items():
+            counts[name] = count_simulated(simulator, *REQUESTS[binary], options)
     for count in (1, 3):
         with start_nodes(build, count) as nodes:
             for name, (_, *load) in filter(lambda item: item[1][0] == count, REQUESTS.items()):
@@ -112,7 +118,7 @@ def main(arguments):
     if "--update" in arguments:
         BASELINE.write_text(json.dumps(counts, indent=2) + "\n")
     baseline = json.loads(BASELINE.read_text())
-    print("Per request of 1 KiB, over all nodes; in brackets the baseline.\n")
+    print("Per request, over all nodes; in brackets the baseline. Values have 1 KiB unless a row names a size.\n")
     print("| request |", " | ".join(TOLERANCES), "|\n|---|---|---|---|")
     grown = []
     for name, figures in counts.items():

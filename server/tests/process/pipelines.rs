@@ -113,19 +113,20 @@ fn read_peak_memory_mib(node: &Node) -> usize {
     peak.trim_end_matches("kB").trim().parse::<usize>().unwrap() >> 10
 }
 
-/// Reads 1 GB on connections whose earlier replies were small.
+/// Reads 1 GB on connections whose earlier replies were small. SMEMBERS reads a whole string before it
+/// finds the wrong type.
 fn assert_large_reads_are_bounded(node: &Node, keys: usize) {
     let mut streams: Vec<_> = (0..4).map(|_| connect(node, Protocol::Resp)).collect();
     for stream in &mut streams {
-        let reads: String = (0..400).map(|n| format!("STRLEN absent{n}\r\n")).collect();
+        let reads: String = (0..400).map(|n| format!("SMEMBERS absent{n}\r\n")).collect();
         stream.write_all(reads.as_bytes()).unwrap();
-        stream.read_exact(&mut [0; 400 * ":0\r\n".len()]).unwrap();
+        stream.read_exact(&mut [0; 400 * "*0\r\n".len()]).unwrap();
     }
     let before = read_peak_memory_mib(node);
-    let reads: String = (0..250).map(|n| format!("STRLEN {}\r\n", n % keys)).collect();
+    let reads: String = (0..250).map(|n| format!("SMEMBERS {}\r\n", n % keys)).collect();
     streams.iter_mut().for_each(|stream| stream.write_all(reads.as_bytes()).unwrap());
     let replies: String = streams.into_iter().map(read_replies).collect();
-    let served = replies.matches(":1000000\r\n").count();
+    let served = replies.matches("-WRONGTYPE").count();
     assert!(served > 0 && served + replies.matches("-BUSY ERR busy").count() == 1000, "{replies}");
     let growth = read_peak_memory_mib(node) - before;
     assert!(growth < 400, "{growth} MiB for {served} values");

@@ -9,7 +9,7 @@ use coronet_net::Quorum;
 use coronet_net::text_file::read_text;
 use coronet_server::config::{Config, Resources};
 
-use crate::load::{self, Options, Pace, Report, Storage, Window};
+use crate::load::{self, Options, Pace, RedisLoad, Report, Storage, Window};
 use crate::print_line;
 use coronet_sim_cluster::service_times::{DiskTimes, ServiceTimes};
 use coronet_tools::common::args::{parse_quorum, parse_size};
@@ -86,10 +86,10 @@ pub struct LoadArgs {
     /// Make the keyspace linearizable, so that each write is a round.
     #[arg(long)]
     linearizable: bool,
-    /// Send GET and SET as Redis clients do, in pipelines of --depth commands. Only for `perf/counts`:
+    /// Send the commands of Redis clients, in pipelines of --depth commands. Only for `perf/counts`:
     /// the cost model has no price for these commands, so rates and latencies are too good.
     #[arg(long, hide = true, conflicts_with_all = ["rate", "failures", "join", "r", "w"])]
-    redis: bool,
+    redis: Option<RedisLoad>,
     /// Measure each window for this many simulated milliseconds.
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=600_000))]
     millis: u32,
@@ -151,7 +151,7 @@ impl LoadArgs {
             r: self.r,
             w: self.w,
             is_linearizable: self.linearizable,
-            is_redis: self.redis,
+            redis: self.redis,
             window: Duration::from_millis(self.millis.into()),
             has_failures: self.failures,
             is_control_shared,

@@ -51,7 +51,7 @@ fn to_options(slice: &Slice) -> Result<Options, String> {
         is_control_shared: slice.is_control_shared,
         joining: 0,
         is_linearizable: false,
-        is_redis: false,
+        redis: None,
         partitions: Some(PARTITIONS),
         replicas: u8::try_from(slice.replicas).ok(),
         storage: Storage {

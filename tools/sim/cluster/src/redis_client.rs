@@ -1,4 +1,4 @@
-//! A Redis client for GET and SET. It runs in no task, so that `perf/counts` counts only the node.
+//! A Redis client for GET and for writes. It runs in no task, so that `perf/counts` counts only the node.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -70,7 +70,7 @@ impl RedisClient {
 fn parse_reply(input: &[u8]) -> Option<(RedisReply, usize)> {
     let end = input.iter().position(|byte| *byte == b'\n')? + 1;
     let (reply, len) = match input[..end].trim_ascii_end() {
-        [b'+', ..] => (RedisReply::Stored, end),
+        [b'+' | b':', ..] => (RedisReply::Stored, end),
         b"$-1" => (RedisReply::Absent, end),
         [b'$', digits @ ..] => {
             (RedisReply::Value, end + str::from_utf8(digits).ok()?.parse::<usize>().ok()? + 2)

@@ -36,16 +36,21 @@ fn store_on_disks(script: &mut Script, count: usize, mib_per_second: u64) -> Vec
     keys
 }
 
+/// SMEMBERS reads the whole string before it finds the wrong type, and its reply is short.
+async fn read_whole(script: &Script, key: &String) {
+    let reply = script.exchange_redis(0, &format!("SMEMBERS {key}")).await;
+    assert!(reply.starts_with("-WRONGTYPE"), "{reply}");
+}
+
 /// The values are more than a control core may hold.
 #[test]
 #[ignore = "simulates a heavy load"]
 fn crowd_of_new_connections_is_served_by_the_size_of_the_recent_reads() {
     let mut script = start("N=3", None);
     let keys = store_on_disks(&mut script, 48, 400);
-    let measure = async |key| script.send_redis(0, &format!("STRLEN {key}")).await;
-    keys.iter().take(8).for_each(|key| drop(script.block_on(measure(key))));
-    let lengths = script.block_on(join_all(keys.iter().map(measure)));
-    assert_eq!(lengths, vec![(6 << 20).to_string(); 48]);
+    let read = async |key| read_whole(&script, key).await;
+    keys.iter().take(8).for_each(|key| script.block_on(read(key)));
+    script.block_on(join_all(keys.iter().map(read)));
 }
 
 /// Each read takes longer than the usual delays of a hedge and a failover, because of the others.
@@ -53,9 +58,9 @@ fn crowd_of_new_connections_is_served_by_the_size_of_the_recent_reads() {
 fn reads_that_are_slow_behind_others_ask_no_further_replica() {
     let mut script = start("N=3", None);
     let keys = store_on_disks(&mut script, 16, 800);
-    let measure = async |key| script.send_redis(0, &format!("STRLEN {key}")).await;
-    keys[..4].iter().for_each(|key| drop(script.block_on(measure(key))));
-    script.block_on(join_all(keys[4..].iter().map(measure)));
+    let read = async |key| read_whole(&script, key).await;
+    keys[..4].iter().for_each(|key| script.block_on(read(key)));
+    script.block_on(join_all(keys[4..].iter().map(read)));
     // The first one of the crowd has no others ahead of it.
     assert!(script.sum_counter("node.hedged_reads") <= 2);
 }

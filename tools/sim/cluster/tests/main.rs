@@ -32,6 +32,7 @@ mod operator;
 mod order;
 mod order_holes;
 mod parallel;
+mod parts;
 mod redis_numbers;
 mod regions;
 mod remote_mutations;

@@ -13,7 +13,7 @@ use coronet_sim::{Rng, Sim, SimEnv};
 use futures_util::future::join_all;
 
 use super::cluster::Cluster;
-use super::{Options, Pace};
+use super::{Options, Pace, RedisLoad};
 use coronet_sim_cluster::redis_client::{RedisClient, RedisReply};
 use coronet_sim_cluster::{Client, Reply};
 use coronet_tools::bench::histogram::Latencies;
@@ -156,7 +156,12 @@ impl Clients {
     }
 
     /// Each node gets as many connections as the binary protocol has.
-    pub fn start_redis(&self, cluster: &Cluster, depth: usize) -> Result<(), String> {
+    pub fn start_redis(
+        &self,
+        cluster: &Cluster,
+        load: RedisLoad,
+        depth: usize,
+    ) -> Result<(), String> {
         let Options { nodes, data_cores, connections, .. } = self.options;
         for host in (0..nodes).cycle().take(nodes * usize::from(data_cores) * connections) {
             let (this, sent) = (Weak::clone(&self.this), Cell::new(self.env.now()));
@@ -165,21 +170,29 @@ impl Clients {
                 this.record_redis_reply(reply, sent.get());
                 if client.count_pending() == 0 {
                     sent.set(this.env.now());
-                    this.send_pipeline(client, depth);
+                    this.send_pipeline(client, load, depth);
                 }
             };
             let client = cluster.transport(host).and_then(|it| RedisClient::connect(it, on_reply));
             let client = client.ok_or(format!("node {} accepts no Redis clients", host + 1))?;
-            self.send_pipeline(&client, depth);
+            if self.redis_clients.borrow().is_empty() {
+                let keys = (0..self.options.keys).map(format_key);
+                let commands = keys.map_while(|key| load.prepare_key(key, &self.value));
+                commands.for_each(|command| client.send_pipeline(&[command]));
+            }
+            self.send_pipeline(&client, load, depth);
             self.redis_clients.borrow_mut().push(client);
         }
         Ok(())
     }
 
-    fn send_pipeline(&self, client: &RedisClient, depth: usize) {
+    fn send_pipeline(&self, client: &RedisClient, load: RedisLoad, depth: usize) {
         let commands = (0..depth).map(|_| match self.draw_call() {
             (key, Op::Get) => vec![b"GET".to_vec(), format_key(key)],
-            (key, _) => vec![b"SET".to_vec(), format_key(key), self.value.clone()],
+            (key, _) => {
+                let random = self.rng.borrow_mut().below(u64::MAX);
+                load.build_write(format_key(key), &self.value, random)
+            }
         });
         client.send_pipeline(&Vec::from_iter(commands));
     }

@@ -16,6 +16,7 @@
 mod clients;
 mod cluster;
 mod costs;
+mod redis;
 mod storage;
 mod window;
 
@@ -26,6 +27,7 @@ use clients::Clients;
 use cluster::Cluster;
 use coronet_net::Quorum;
 pub use costs::parse_costs;
+pub use redis::RedisLoad;
 pub use storage::Storage;
 pub use window::Report;
 pub use window::Window;
@@ -68,7 +70,7 @@ pub struct Options {
     /// All requests are ordered.
     pub is_linearizable: bool,
     /// After the fill, the clients send pipelines of Redis commands. Needs a closed loop that never changes.
-    pub is_redis: bool,
+    pub redis: Option<RedisLoad>,
     /// Length of a window under full load.
     pub window: Duration,
     /// Cuts the power of a node, then of its rack, and restores it.
@@ -126,9 +128,9 @@ impl Trials {
 /// not form.
 pub fn run(options: &Options, mut report: impl FnMut(Report)) -> Result<(), String> {
     let Trials { mut cluster, clients } = Trials::start(options)?;
-    match options.pace {
-        Pace::Depth(depth) if options.is_redis => clients.start_redis(&cluster, depth)?,
-        pace => clients.set_pace(pace),
+    match (options.pace, options.redis) {
+        (Pace::Depth(depth), Some(load)) => clients.start_redis(&cluster, load, depth)?,
+        (pace, _) => clients.set_pace(pace),
     }
     cluster.sim.run_for(WARM_UP_TIME + options.aging);
     let calm = measure_window(&cluster, &clients, "calm", options.window);

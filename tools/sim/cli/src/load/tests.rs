@@ -38,7 +38,7 @@ fn build_options(nodes: usize, pace: Pace) -> Options {
         is_control_shared: false,
         joining: 0,
         is_linearizable: false,
-        is_redis: false,
+        redis: None,
         partitions: None,
         replicas: None,
         storage: Storage::default(),
@@ -69,9 +69,28 @@ fn redis_clients_find_only_the_filled_keys() {
     for has_fill in [true, false] {
         let options = build_options(1, Pace::Depth(8));
         let window = Duration::from_millis(20);
-        let window = &run_windows(&Options { is_redis: true, has_fill, window, ..options })[0];
+        let redis = Some(RedisLoad::Strings);
+        let window = &run_windows(&Options { redis, has_fill, window, ..options })[0];
         assert!(window.requests > 0 && window.failed == 0);
         assert_eq!(window.misses, if has_fill { 0 } else { window.requests });
+    }
+}
+
+#[test]
+fn node_accepts_the_writes_of_each_redis_load() {
+    for load in [RedisLoad::Hashes, RedisLoad::Extensions, RedisLoad::Scripts] {
+        let options = Options {
+            redis: Some(load),
+            has_fill: load == RedisLoad::Extensions,
+            keys: 1,
+            connections: 1,
+            value_bytes: 1,
+            read_percent: 0,
+            window: Duration::from_millis(5),
+            ..build_options(1, Pace::Depth(1))
+        };
+        let window = &run_windows(&options)[0];
+        assert!(window.requests > 0 && window.failed == 0, "{load:?}");
     }
 }
 
