@@ -1,4 +1,4 @@
-"""What one member of a set or hash costs, at 1,000 and at 10,000 members."""
+"""What one member of a set or hash on disk costs, at 1,000 and at 10,000 members."""
 
 import itertools
 import json
@@ -12,8 +12,9 @@ SIZES = (1_000, 10_000)
 WRITES_PER_KEY = 200
 READS = 20_000
 READ_DEPTH = 50
-# Name, number of keys, size of the memtable. The cold keys are flushed between their mutations.
-WORKLOADS = (("hot key", 1, "64 MiB"), ("cold keys", 40, "1 MiB"))
+# The keys are flushed between their mutations.
+KEY_COUNT = 40
+SETTINGS = {"CORONET_MEMORY_MEMTABLE": "1 MiB", "CORONET_RESP_CONSISTENCY": "available"}
 CLUSTERS = ((1, "one node"), (3, "three nodes"))
 RESP_PORT_OFFSET = 7
 WRITTEN = ("engine.wal_bytes", "engine.flush_bytes", "engine.compaction_write_bytes")
@@ -50,11 +51,11 @@ def name_member(number: int) -> str:
     return f"m{number * 2_654_435_761 % 2**32:08x}"
 
 
-def measure_size(nodes: Nodes, connection: socket.socket, size: int, key_count: int) -> dict[str, float]:
+def measure_size(nodes: Nodes, connection: socket.socket, size: int) -> dict[str, float]:
     costs: dict[str, float] = {}
-    writes = WRITES_PER_KEY * key_count
+    writes = WRITES_PER_KEY * KEY_COUNT
     for write, value, read, reply in TYPES:
-        keys = [f"{write}/{size}/{number}" for number in range(key_count)]
+        keys = [f"{write}/{size}/{number}" for number in range(KEY_COUNT)]
         members = [name_member(number) + value for number in range(size + writes)]
         for key in keys:
             exchange(connection, [f"{write} {key} {' '.join(members[:size])}"], f":{size}\r\n")
@@ -62,8 +63,8 @@ def measure_size(nodes: Nodes, connection: socket.socket, size: int, key_count: 
         for key, member in zip(itertools.cycle(keys), members[size:]):
             exchange(connection, [f"{write} {key} {member}"], ":1\r\n")
         costs[f"KiB written per {write}"] = (count_written_bytes(nodes) - before) / writes / 1024
-        reads = [f"{read} {keys[number % key_count]} {name_member(number % size)}" for number in range(READS)]
-        for command in reads[: 3 * key_count]:  # fills the cache
+        reads = [f"{read} {keys[number % KEY_COUNT]} {name_member(number % size)}" for number in range(READS)]
+        for command in reads[: 3 * KEY_COUNT]:  # fills the cache
             exchange(connection, [command], reply)
         start = read_cpu_micros(nodes)
         for first in range(0, READS, READ_DEPTH):
@@ -76,12 +77,11 @@ def measure(binaries: Path, port: int) -> list[tuple[str, str, float, float]]:
     rows = []
     sizes = f"{SIZES[0]:,} and {SIZES[1]:,} members"
     resp_port = port + RESP_PORT_OFFSET
-    for (count, cluster), (workload, key_count, memtable) in itertools.product(CLUSTERS, WORKLOADS):
-        settings = {"CORONET_MEMORY_MEMTABLE": memtable, "CORONET_RESP_CONSISTENCY": "available"}
+    for count, cluster in CLUSTERS:
         with (
-            start_empty_nodes(binaries, count, 1, settings, port, options=["--resp", str(resp_port)]) as nodes,
+            start_empty_nodes(binaries, count, 1, SETTINGS, port, options=["--resp", str(resp_port)]) as nodes,
             socket.create_connection(("127.0.0.1", resp_port), timeout=60) as connection,
         ):
-            small, large = (measure_size(nodes, connection, size, key_count) for size in SIZES)
-        rows += [(f"{cost}, {workload}, {cluster}", sizes, small[cost], large[cost]) for cost in small]
+            small, large = (measure_size(nodes, connection, size) for size in SIZES)
+        rows += [(f"{cost}, cold keys, {cluster}", sizes, small[cost], large[cost]) for cost in small]
     return rows
