@@ -26,8 +26,9 @@ mod response;
 mod unsupported;
 mod watch;
 
-use base64::alphabet;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use std::sync::LazyLock;
+
+use base64::engine::{DecodePaddingMode, GeneralPurposeConfig, Simd};
 use coronet_ring::KeyspaceId;
 use coronet_wire::codec::{ListPage, Request};
 use coronet_wire::report::ReportKind;
@@ -52,10 +53,11 @@ use response::{ResponseOptions, write_node_error, write_refusal, write_response}
 use watch::EventStream;
 
 /// Encodes values that are not UTF-8. Contexts and cursors use the URL-safe alphabet instead.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &alphabet::STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
+static BASE64: LazyLock<Simd> = LazyLock::new(|| {
+    Simd::standard(
+        GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+    )
+});
 
 /// Most bytes of a request head, not counting the percent-encoded key.
 const MAX_HEADER_BYTES: usize = 24 << 10;

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::ops::Range;
 
-use base64::display::Base64Display;
+use base64::Engine;
 use coronet_ring::Expiry;
 use coronet_text::TypedJson;
 use coronet_wire::codec::{ErrorReply, GetReply, PutReply};
@@ -368,8 +368,7 @@ pub(super) fn write_bytes(body: &mut Vec<u8>, name: &str, value: &[u8]) {
     match std::str::from_utf8(value) {
         Ok(text) => write_string(body, text),
         Err(_) => {
-            let value = Base64Display::new(value, &BASE64);
-            let _ = write!(body, "\"{value}\",\"encoding\":\"base64\"");
+            let _ = write!(body, "\"{}\",\"encoding\":\"base64\"", BASE64.encode(value));
         }
     }
 }
