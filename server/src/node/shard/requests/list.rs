@@ -240,7 +240,7 @@ impl<E: NodeEnv> Lists<E> {
             let now = self.context.env().now();
             let wall_millis = self.engine.wall_micros_at(now) / 1000;
             let has_ended = scan.has_expired(Millis(wall_millis));
-            let Some((engine_key, stored)) = scan.next().await? else {
+            let Some((engine_key, stored)) = scan.entry() else {
                 let next = find_next_partition(scan, listing.last_partition.0);
                 if listing.prefix.is_empty() || next >= listing.partitions.end {
                     break PageEnd::CoreDone;
@@ -256,9 +256,12 @@ impl<E: NodeEnv> Lists<E> {
                 *scan = listing.tree.scan(build_listing_options(range)).await?;
                 continue;
             };
-            let Some((partition, key)) = engine_key.split_first_chunk::<2>() else { continue };
+            let Some((partition, key)) = engine_key.split_first_chunk::<2>() else {
+                scan.advance().await?;
+                continue;
+            };
             let partition = u16::from_be_bytes(*partition);
-            let object = ObjectRef::decode(&stored)
+            let object = ObjectRef::decode(stored)
                 .map_err(|error| RequestError::from_damaged_object(&error))?;
             if !has_ended
                 && let Some(entry) = to_list_entry(key, &object, listing.conflicts, wall_millis)
@@ -266,7 +269,8 @@ impl<E: NodeEnv> Lists<E> {
                 page.push(ListEntry { bytes: entry.bytes + omitted_bytes, ..entry });
             }
             listing.last_partition = PartitionId(partition);
-            listing.last_key = key.to_vec();
+            key.clone_into(&mut listing.last_key);
+            scan.advance().await?;
             if now >= listing.end_at {
                 listing.credit = 1;
                 break PageEnd::Full;
