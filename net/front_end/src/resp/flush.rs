@@ -1,9 +1,9 @@
 //! FLUSHDB and FLUSHALL: lists a page of keys, deletes them, and continues with the next page.
 //!
-//! Each node deletes all keys, also for a cluster client, which may not know all nodes.
+//! The deletions are plain requests, which the node orders where it orders a SET. Each node deletes
+//! all keys, also for a cluster client, which may not know all nodes.
 
 use coronet_ring::KeyspaceId;
-use coronet_ring::consensus::Condition;
 use coronet_wire::codec::{ListBody, ListPage, Request};
 use coronet_wire::limits::MAX_LIST_PAGE_ENTRIES;
 use coronet_wire::{ErrorCode, Op, ReplyFrame, Status};
@@ -12,14 +12,13 @@ use super::errors::{describe_invalid_reply, format_error};
 use super::key_writes::KeyWrites;
 use super::reply::Encoder;
 use super::requests::Requests;
-use crate::KeyOrder;
 
 const MAX_PENDING_DELETIONS: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct FlushTask {
     /// Never empty; the last one is being emptied. Only the first must exist.
-    databases: Vec<(KeyspaceId, Option<KeyOrder>)>,
+    databases: Vec<KeyspaceId>,
     /// The keys of the page whose deletion has not started.
     keys: Vec<Vec<u8>>,
     key_bytes: usize,
@@ -31,7 +30,7 @@ pub(super) struct FlushTask {
 }
 
 impl FlushTask {
-    pub(super) fn new(databases: Vec<(KeyspaceId, Option<KeyOrder>)>) -> Self {
+    pub(super) fn new(databases: Vec<KeyspaceId>) -> Self {
         FlushTask {
             databases,
             keys: Vec::new(),
@@ -43,10 +42,8 @@ impl FlushTask {
         }
     }
 
-    fn select_database(&self, requests: &mut Requests<'_>) -> Option<KeyOrder> {
-        let (keyspace, order) = *self.databases.last()?;
-        requests.keyspace = keyspace;
-        order
+    fn select_database(&self, requests: &mut Requests<'_>) {
+        requests.keyspace = self.databases.last().copied().unwrap_or(requests.keyspace);
     }
 
     pub(super) fn collected_bytes(&self) -> usize {
@@ -109,10 +106,8 @@ impl FlushTask {
         if let Some(key) = self.keys.pop().filter(|_| self.error.is_none()) {
             self.pending_deletions += 1;
             self.key_bytes -= key.len();
-            match self.select_database(requests) {
-                Some(order) => requests.send_delete_if(id, &key, Condition::Always, order.w),
-                None => requests.send_delete(id, &key),
-            }
+            self.select_database(requests);
+            requests.send_delete(id, &key);
         }
     }
 

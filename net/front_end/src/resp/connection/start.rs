@@ -130,9 +130,7 @@ impl RespConnection {
                 } else {
                     vec![requests.keyspace]
                 };
-                let databases =
-                    keyspaces.into_iter().map(|it| (it, (node.find_order)(it))).collect();
-                let flush = FlushTask::new(databases);
+                let flush = FlushTask::new(keyspaces);
                 flush.request_page(first_id, &mut requests);
                 Task::Flush(Box::new(flush))
             }

@@ -39,7 +39,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::{Credentials, Request};
 use coronet_net::{ReplyHeader, RequestFlags, RequestHeader};
-use coronet_ring::consensus::{Action, Condition, ConditionalWrite, ScriptCall};
+use coronet_ring::consensus::{Action, ConditionalWrite, ScriptCall};
 
 use crate::node::access::{ClientOrigin, PasswordVerdict, UserDirectory};
 use crate::node::counters::count;
@@ -156,11 +156,6 @@ impl<E: NodeEnv> Connections<E> {
                     return Ok(());
                 }
                 authorize(request)?;
-                // FLUSHDB returns nothing of its deletions.
-                let blind = ConditionalWrite::new(Condition::Always, Action::Delete);
-                if write == Some(blind) {
-                    return Ok(());
-                }
                 authorize(&Request::Get { key: put.key })
             }
             _ => authorize(request),
