@@ -5,7 +5,7 @@
 
 Exits with code 1 if a count has grown beyond its tolerance; --update records the new counts instead.
 DIR (target/release) has coronetd, coronet and coronet-sim. Needs valgrind, strip, and `perf` with the right
-to count tracepoints. Environment variable: PORT (16020). Takes about three minutes.
+to count tracepoints. Environment variable: PORT (16020). Takes about eight minutes.
 
 Instructions and allocations are those of simulated nodes under callgrind, without the simulator's own. They
 depend on the compiler and the instruction set, but not on the speed or load of the machine. System calls are

@@ -82,7 +82,7 @@ const MAX_FIXED_BYTES: usize = 6 * 5 + 2 * 8 + 1;
 
 /// The timestamps and hashes of extension 1, oldest first. `extensions`: all those of an object.
 #[inline]
-pub(super) fn list_tokens(extensions: &[u8]) -> impl DoubleEndedIterator<Item = (Hlc, u64)> {
+pub(super) fn list_tokens(extensions: &[u8]) -> impl Iterator<Item = (Hlc, u64)> {
     let mut reader = Reader::new(extensions.strip_prefix(&[EXTENSION_TOKENS]).unwrap_or_default());
     let body = reader.u32().and_then(|len| reader.take(len as usize)).unwrap_or_default();
     body.as_chunks().0.iter().map(read_token).map(|token| (token.written, token.hash))

@@ -301,7 +301,7 @@ impl<'a> ObjectRef<'a> {
     /// The timestamp and the hash of the token of each superseded write that the object remembers,
     /// oldest first. Omits pinned tokens.
     #[inline]
-    pub fn list_superseded_tokens(&self) -> impl DoubleEndedIterator<Item = (Hlc, u64)> + use<'a> {
+    pub fn list_superseded_tokens(&self) -> impl Iterator<Item = (Hlc, u64)> + use<'a> {
         superseded::list_tokens(self.extensions)
     }
 

@@ -229,6 +229,7 @@ impl<E: NodeEnv> Context<E> {
         sets.member_count() == 1 && sets.topology().is_some_and(|it| it.table().nodes().len() == 1)
     }
 
+    #[inline]
     pub fn has_peers(&self) -> bool {
         !self.is_alone() || self.can_have_imports()
     }

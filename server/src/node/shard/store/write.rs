@@ -189,7 +189,7 @@ impl<E: NodeEnv> Store<E> {
             && !self.needs_expiry_marker(keyspace, object)
     }
 
-    #[inline]
+    #[inline(always)]
     fn record_object(&self, keyspace: &OpenKeyspace<E>, write: ObjectWrite<'_>) {
         self.journal.record_write(&self.engine, keyspace.id, to_user_key(write.key), write.bytes);
         self.record_fallback_copy(keyspace, write.key);

@@ -74,7 +74,7 @@ impl<E: NodeEnv> Dots<E> {
     }
 
     /// Call once the object is stored. Only a node with peers gets failovers.
-    #[inline]
+    #[inline(always)]
     pub(super) fn record_object(&self, key_hash: u64, object: &ObjectRef<'_>) {
         if self.context.has_peers() {
             self.recent_writes.record_object(key_hash, object);
