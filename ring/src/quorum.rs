@@ -87,6 +87,11 @@ pub struct MovingReplica {
 }
 
 impl ReplicaSet {
+    /// Whether a majority of the serving replicas is reachable.
+    pub fn has_majority(&self) -> bool {
+        self.replicas.iter().filter(|peer| peer.alive).count() > self.replicas.len() / 2
+    }
+
     pub(crate) fn is_serving(&self, node: NodeId) -> bool {
         self.replicas.iter().any(|replica| replica.node == node)
     }
@@ -123,7 +128,7 @@ pub struct AckSummary {
 
 impl AckSummary {
     /// Counts distinct nodes and racks. The flag of a node says whether it is a fallback replica.
-    pub(crate) fn count(nodes: impl Iterator<Item = (Peer, bool)>) -> AckSummary {
+    pub fn count(nodes: impl Iterator<Item = (Peer, bool)>) -> AckSummary {
         let mut acks = AckSummary::default();
         let mut earlier = SmallVec::<Peer, 8>::new();
         // Quadratic in at most 48 nodes.

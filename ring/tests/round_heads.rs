@@ -38,7 +38,7 @@ fn propose_put(spares_unseen: bool) -> (Vec<String>, usize) {
         };
         let is_head = match step.decode() {
             Step::Prepare { wish, .. } => wish.wants_head,
-            Step::Store { register, .. } => {
+            Step::Store { register, .. } | Step::Propose { register, .. } => {
                 let object = ObjectRef::decode(register.find_proposal().unwrap()).unwrap();
                 let values = object.values().map(|it| String::from_utf8_lossy(it.value).into());
                 return (values.collect(), prepares);

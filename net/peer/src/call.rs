@@ -143,6 +143,12 @@ pub(super) fn write_call(call: &Call, into: &mut Vec<u8>) -> u8 {
             write_bytes(texts, into);
             kinds::CALL_LOAD_SCRIPTS
         }
+        Call::Passing(call) => {
+            let at = into.len();
+            into.push(0);
+            into[at] = write_call(call, into);
+            kinds::CALL_PASSING
+        }
         // The first two stay within a node.
         Call::HintPartition { .. } | Call::Decide(_) | Call::Unknown => kinds::CALL_UNKNOWN,
     }
@@ -238,6 +244,10 @@ pub(super) fn read_call(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Optio
             Call::Advertise(Box::new(require_field(read_advertisement(reader))?))
         }
         kinds::CALL_LOAD_SCRIPTS => Call::LoadScripts(borrow_bytes(reader)?.into()),
+        kinds::CALL_PASSING => match require_field(reader.u8())? {
+            kinds::CALL_PASSING => return Ok(None),
+            kind => return Ok(read_call(kind, reader)?.map(|call| Call::Passing(Box::new(call)))),
+        },
         _ => return Ok(None),
     }))
 }

@@ -30,6 +30,7 @@ pub(super) const CALL_DESCRIBE_KEYSPACE: u8 = 73;
 pub(super) const CALL_COMPACT: u8 = 74;
 pub(super) const CALL_ADVERTISE: u8 = 75;
 pub(super) const CALL_LOAD_SCRIPTS: u8 = 76;
+pub(super) const CALL_PASSING: u8 = 77;
 /// No release knows this call.
 pub(super) const CALL_UNKNOWN: u8 = 127;
 

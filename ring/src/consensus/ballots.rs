@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::recent_keys::RecentKeys;
 use super::script::ScriptRunner;
 use super::task::Task;
 use crate::causality::token_clock::ClockId;
@@ -12,8 +11,6 @@ use crate::{Actor, Micros, NodeId};
 
 /// A larger object could be sent twice only because it takes long to arrive.
 pub(super) const MAX_NARROW_BYTES: usize = 64 << 10;
-/// Of the three steps of a round, two wait for a sync.
-const PROMISES_PER_ROUND: u64 = 4;
 /// A core counts as advancing for this long after a replica has granted one of its steps.
 const ADVANCING_TIME: Micros = 1_000_000;
 /// After the promise of a value above 64 KiB, other messages may wait behind the steps of its round:
@@ -30,7 +27,6 @@ pub struct Ballots {
     last: Ballot,
     /// Names [`World::now`], from the first promise on.
     pub(super) clock: Option<ClockId>,
-    pub(super) recent_keys: RecentKeys,
     advances_until: Micros,
     congested_until: Micros,
     /// Likewise for forwarded operations, which show no progress of any replica.
@@ -51,7 +47,6 @@ impl Ballots {
             actor,
             last: 0,
             clock: None,
-            recent_keys: RecentKeys::default(),
             advances_until: 0,
             congested_until: 0,
             forwarding_until: 0,
@@ -78,15 +73,6 @@ impl Ballots {
 
     pub(super) fn has_backlog(&self, now: Micros) -> bool {
         now < self.backlog_until
-    }
-
-    /// Whether rounds wait for those of large values.
-    pub(super) fn is_congested(&self, now: Micros) -> bool {
-        self.has_backlog(now) && now < self.congested_until
-    }
-
-    pub(super) fn estimate_round_time(&self) -> Micros {
-        PROMISES_PER_ROUND * self.promise_time
     }
 
     pub(super) fn can_delay_forwards(&self, now: Micros) -> bool {
@@ -116,7 +102,7 @@ impl Ballots {
         ballot
     }
 
-    pub(super) fn observe(&mut self, ballot: Ballot) {
+    pub fn observe(&mut self, ballot: Ballot) {
         self.last = self.last.max(ballot);
     }
 }

@@ -35,10 +35,12 @@
 //!
 //! Decisions 0076 and 0087 have the reasons; `ring/tests/consensus_model.rs` checks a model of the protocol.
 
+mod absence;
 mod action;
 mod ballots;
 mod batch;
 mod decision;
+mod direct;
 mod draft;
 #[cfg(test)]
 mod duel_tests;
@@ -48,7 +50,7 @@ mod latest;
 mod maxima;
 mod promises;
 mod proposer;
-mod recent_keys;
+mod relay;
 mod round;
 mod script;
 mod sequence;
@@ -58,16 +60,18 @@ mod task;
 mod tests;
 mod votes;
 
+pub use absence::{ABSENT_HEAD, find_head_to_confirm};
 pub use ballots::Ballots;
 pub use batch::{Batch, BatchStep};
 pub use coronet_model::conditional::{Action, Condition, ConditionalWrite, RecordValue};
+pub use direct::{Decider, DirectEffect, MAX_DIRECT_REPLICAS};
 pub use draft::{Draft, StepError};
 pub(crate) use handover::Handover;
 pub use promises::Promises;
 pub use proposer::Proposer;
 pub use proposer::{QUEUE_TIMEOUT, Succession, find_leader};
+pub use relay::{Move, Relay};
 pub use round::World;
 pub use script::{ScriptAccess, ScriptCall, ScriptForm, ScriptInput, ScriptResult, ScriptRunner};
 pub use sequence::Decisions;
-pub use survey::can_answer_read;
 pub use task::Fate;

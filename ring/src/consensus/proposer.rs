@@ -1,8 +1,7 @@
 //! The coordinator of an operation: forwards it to the *leader* of its leaf, or runs its rounds.
 //!
 //! The leader is the first reachable replica in an order that all nodes share. It only saves
-//! competition: any number of replicas may propose at once. So another replica takes a *shortcut*
-//! for a key that is not busy, and runs one round itself. If that fails, it turns to the leader.
+//! competition: any number of replicas may propose at once.
 //!
 //! An operation that gets its turn takes those that wait for the same key as [`riders`].
 
@@ -12,15 +11,18 @@ mod riders;
 pub use leaders::find_leader;
 pub use riders::Succession;
 
-use crate::rpc::operation::{LoneRound, Operation, Results, Terms, Verdict};
+use std::sync::Arc;
+
 use coronet_probe::{Bug, seeded};
 
 use super::round::{Progress, Round, World};
 use super::task::{Fate, Task};
 use super::votes::Vote;
+use crate::causality::repetition::Repetition;
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::{Effect, LATE_RESPONSE_TIMEOUT};
 use crate::quorum::{AckSummary, saturate_to_u8};
+use crate::rpc::operation::{LoneRound, Operation, Results, Terms, Verdict};
 use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
 use crate::{Cycle, Micros, NodeId};
 
@@ -46,10 +48,6 @@ enum Phase {
     /// Chooses a leader at the next tick.
     Routing,
     Forwarded(NodeId),
-    /// Starts an inquiry at the next tick, so that no request of the round shares its effects.
-    Yielding(NodeId),
-    /// Retains the turn while the leader reads the key, which shows what became of a proposal.
-    Inquiring(NodeId),
     Queued,
     /// The rounds of another operation decide this one, too.
     Riding,
@@ -73,9 +71,7 @@ pub struct Proposer {
     /// Another node has chosen this one as the leader.
     is_inbound: bool,
     passed_leaders: Vec<NodeId>,
-    /// Set during a shortcut.
-    bypassed_leader: Option<NodeId>,
-    /// A leader has got the operation, and has not said what became of it.
+    /// A leader or a direct round has got the operation, and has not said what became of it.
     has_lost_attempt: bool,
     /// The reply that waits for more commits than those of a majority.
     held_verdict: Option<Verdict>,
@@ -88,7 +84,7 @@ pub struct Proposer {
     /// The first tick.
     started_at: Option<Micros>,
     /// A queued operation is refused then, after half of its remaining time. The other half is for
-    /// its rounds, the way back to a forwarder, and the leader's queue after a failed shortcut.
+    /// its rounds and the way back to a forwarder.
     latest_start: Micros,
     queued_at: Micros,
     forwarded_at: Micros,
@@ -114,7 +110,6 @@ impl Proposer {
             phase: Phase::Routing,
             is_inbound,
             passed_leaders: Vec::new(),
-            bypassed_leader: None,
             has_lost_attempt: false,
             held_verdict: None,
             has_yielded: false,
@@ -134,6 +129,17 @@ impl Proposer {
             deadline,
             first_deadline: deadline,
             basis: (0, Cycle(0)),
+        }
+    }
+
+    /// A leader or a direct round has got the write, and may still apply it.
+    pub fn record_lost_attempt(&mut self) {
+        if let Some(write) = &mut Arc::make_mut(&mut self.task.operation).write {
+            self.has_lost_attempt = true;
+            write.repetition.get_or_insert(Repetition::Retry);
+            if seeded(Bug::ScriptRunsTwice) && write.is_script() {
+                (write.token[0], write.repetition) = (!write.token[0], None);
+            }
         }
     }
 
@@ -221,7 +227,7 @@ impl Proposer {
         match &self.phase {
             Phase::Done => {}
             Phase::Finishing(_) => self.finish(effects),
-            Phase::Forwarded(leader) | Phase::Inquiring(leader) => {
+            Phase::Forwarded(leader) => {
                 if !is_over && self.can_be_behind_large_rounds(*leader, world) {
                     self.wakes_at = world.now + QUEUE_TIMEOUT;
                     return;
@@ -229,7 +235,7 @@ impl Proposer {
                 self.on_response(*leader, None, world, effects)
             }
             Phase::Alone => self.on_lone_reply(None, world, effects),
-            Phase::Queued if world.now < self.latest_start => self.review_shortcut(world, effects),
+            Phase::Queued if world.now < self.latest_start => self.wakes_at = self.latest_start,
             Phase::Queued => {
                 self.error = Some(CoordinationError::Refused(ReplicaError::Busy));
                 self.give_up(world, effects);
@@ -249,24 +255,12 @@ impl Proposer {
             Phase::Running(round) => {
                 self.error = Some(round.votes().to_error());
                 self.round_timeout = self.round_timeout.saturating_mul(2);
-                match self.bypassed_leader.filter(|_| !is_over) {
-                    Some(leader) => self.end_shortcut(leader, world, effects),
-                    None => self.start_round(None, world, effects),
-                }
+                self.start_round(None, world, effects);
             }
-            Phase::Yielding(leader) if !is_over => self.start_inquiry(*leader, world, effects),
-            Phase::Paused | Phase::Yielding(_) => self.start_round(None, world, effects),
+            Phase::Paused => self.start_round(None, world, effects),
             Phase::Routing => {
                 self.started_at.get_or_insert(world.now);
-                let round_time = world.ballots.estimate_round_time();
-                let is_busy =
-                    world.ballots.recent_keys.mark_busy(&self.task.key, world.now, round_time);
-                let can_bypass = !is_busy
-                    && !world.ballots.is_congested(world.now)
-                    && self.failures == 0
-                    && !self.task.operation.is_sweep()
-                    && !self.task.terms().needs_spread();
-                self.choose_leader(can_bypass, world, effects);
+                self.choose_leader(world, effects);
             }
         }
     }
@@ -280,15 +274,12 @@ impl Proposer {
         effects: &mut Vec<Effect>,
     ) {
         match &mut self.phase {
-            Phase::Forwarded(_) | Phase::Inquiring(_) if response == Some(Reply::Waiting) => {
+            Phase::Forwarded(_) if response == Some(Reply::Waiting) => {
                 self.silent_since = world.now;
                 self.wakes_at = self.wakes_at.max(world.now + self.forward_timeout);
             }
             Phase::Forwarded(leader) if *leader == from => {
                 self.on_leader_reply(from, response, world, effects);
-            }
-            Phase::Inquiring(leader) if *leader == from => {
-                self.on_inquiry_reply(response, world, effects);
             }
             Phase::Alone if from == world.me => self.on_lone_reply(response, world, effects),
             Phase::Running(round) => {
@@ -397,8 +388,9 @@ impl Proposer {
                 self.task.is_settling &= key.is_some();
                 self.start_round(key, world, effects);
             }
+            Progress::Later => self.pause(Phase::Paused, world, effects),
             Progress::Reserved => {
-                self.task.has_reserved = true;
+                (self.task.has_reserved, self.task.needs_note) = (true, true);
                 self.start_round(None, world, effects);
             }
             Progress::Failed => {
@@ -415,8 +407,6 @@ impl Proposer {
                         false => Fate::Undecided,
                     });
                     self.pause(Phase::Paused, world, effects);
-                } else if let Some(leader) = self.bypassed_leader {
-                    self.end_shortcut(leader, world, effects);
                 } else if votes.iter().any(is_transient)
                     && votes.has_majority(|vote| vote.is_hopeful() || is_transient(vote))
                 {

@@ -2,6 +2,7 @@
 
 use coronet_probe::{Bug, seeded};
 
+use super::absence::find_extended_expiry;
 use super::action::Stamp;
 use super::ballots::{Ballots, MAX_NARROW_BYTES};
 use super::survey::Survey;
@@ -13,7 +14,7 @@ use crate::coordinate::Effect;
 use crate::quorum::{AckSummary, ReplicaSet};
 use crate::rpc::operation::Results;
 use crate::rpc::register::{Content, Register};
-use crate::rpc::step::{EncodedStep, Extent, Promise, Step, Wish};
+use crate::rpc::step::{EncodedStep, Extent, Promise, Step, StoreRole, Wish};
 use crate::rpc::{Call, ReplicaError, Reply};
 use crate::{Cycle, Dot, Micros, NodeId, ObjectError};
 
@@ -48,6 +49,8 @@ pub(super) enum Progress {
     Next(Option<Vec<u8>>),
     /// Start the round of the extension.
     Reserved,
+    /// The clocks disagree on whether the value to extend has expired.
+    Later,
     Failed,
     Decided(Results),
 }
@@ -71,11 +74,6 @@ enum Stage {
     NarrowAccept {
         until: Micros,
     },
-    /// Only the proposer's own replica accepts, until it fails or is late. The commit of either
-    /// other replica then makes the majority that chooses the object.
-    OwnAccept {
-        until: Micros,
-    },
     /// The majority needs a replica whose disk was full. Those accept first, so that their refusal
     /// leaves no proposal behind.
     WaryAccept,
@@ -95,6 +93,10 @@ pub(super) struct Round {
     /// What the replicas are to store.
     register: Register,
     base: Option<Base>,
+    /// The replicas have stored a note before their promises.
+    is_noted: bool,
+    /// Ends the doubts of the replicas, once a majority has committed.
+    release: Option<Call>,
     /// The replicas that have an earlier round's write, if this round sends it to no others.
     holders: Option<AckSummary>,
     /// Holds once a majority has committed.
@@ -110,11 +112,12 @@ impl Round {
         effects: &mut Vec<Effect>,
     ) -> Self {
         let wants_head = key.is_none() && task.can_use_heads();
+        let needs_note = key.is_none() && task.needs_note;
         let key = key.unwrap_or_else(|| task.key.clone());
         let register =
             Register { ballot: world.ballots.take_next(task), key, ..Register::default() };
         let mut votes = Votes::new(world.replicas);
-        let prepare = build_prepare(&register, Wish { wants_head, known: None });
+        let prepare = build_prepare(&register, Wish { wants_head, known: None, needs_note });
         let is_first = !std::mem::replace(&mut task.has_prepared, true);
         let stage = if is_first && task.can_prepare_narrowly() && world.replicas.moving.is_empty() {
             votes.ask_only(world.me, prepare, effects);
@@ -133,6 +136,8 @@ impl Round {
             cycle: world.cycle,
             register,
             base: None,
+            is_noted: needs_note,
+            release: None,
             holders: None,
             result: Progress::Waiting,
         }
@@ -153,8 +158,7 @@ impl Round {
             Stage::Prepare { stragglers_until } => stragglers_until,
             Stage::OwnPrepare { until, .. }
             | Stage::NarrowPrepare { until }
-            | Stage::NarrowAccept { until }
-            | Stage::OwnAccept { until } => Some(until),
+            | Stage::NarrowAccept { until } => Some(until),
             Stage::WidePrepare | Stage::WaryAccept | Stage::Accept { .. } | Stage::Commit(_) => {
                 None
             }
@@ -243,7 +247,8 @@ impl Round {
                 return Progress::Waiting;
             }
             let known = self.votes.find_promise(world.me).and_then(Promise::find_hash);
-            let prepare = build_prepare(&self.register, Wish { wants_head, known });
+            let prepare =
+                build_prepare(&self.register, Wish { wants_head, known, needs_note: false });
             self.votes.ask_fastest(&prepare, effects);
             self.stage = Stage::NarrowPrepare { until };
         }
@@ -258,14 +263,6 @@ impl Round {
                 return Progress::Next(None);
             }
         }
-        if matches!(self.stage, Stage::OwnAccept { .. }) && self.votes.iter().any(Vote::is_granted)
-        {
-            let Some(object) = self.take_proposal() else { return Progress::Failed };
-            let commit = self.build_commit(Some(&object));
-            self.votes.ask_others(&commit, effects);
-            self.stage = Stage::Commit(commit);
-            return Progress::Waiting;
-        }
         if matches!(self.stage, Stage::WaryAccept) {
             if self.votes.iter().any(Vote::is_granted) {
                 self.stage = Stage::Accept { was_stored: true };
@@ -275,10 +272,7 @@ impl Round {
                 return Progress::Waiting;
             }
         }
-        if let Stage::Commit(commit) = &self.stage {
-            self.votes.ask_accepted(commit, effects);
-        }
-        if let Stage::NarrowAccept { until } | Stage::OwnAccept { until } = self.stage
+        if let Stage::NarrowAccept { until } = self.stage
             && !self.votes.has_majority(Vote::is_granted)
         {
             if world.now >= until || !self.votes.has_pending() {
@@ -324,14 +318,19 @@ impl Round {
             | Stage::NarrowPrepare { .. }
             | Stage::Prepare { .. }
             | Stage::WidePrepare => self.propose(task, world, effects).unwrap_or(Progress::Failed),
-            Stage::NarrowAccept { .. }
-            | Stage::OwnAccept { .. }
-            | Stage::WaryAccept
-            | Stage::Accept { .. } => match self.take_proposal() {
-                Some(object) => self.commit(Some(object), effects),
-                None => Progress::Failed,
-            },
-            Stage::Commit(_) => std::mem::replace(&mut self.result, Progress::Waiting),
+            Stage::NarrowAccept { .. } | Stage::WaryAccept | Stage::Accept { .. } => {
+                match self.take_proposal() {
+                    Some(object) => self.commit(Some(&object), StoreRole::Release, effects),
+                    None => Progress::Failed,
+                }
+            }
+            Stage::Commit(_) => {
+                // A further round would take the responses for those to its prepare.
+                if let (Some(release), Progress::Decided(_)) = (&self.release, &self.result) {
+                    self.votes.tell_all(release, effects);
+                }
+                std::mem::replace(&mut self.result, Progress::Waiting)
+            }
         }
     }
 
@@ -339,7 +338,7 @@ impl Round {
     fn take_proposal(&mut self) -> Option<Vec<u8>> {
         match std::mem::take(&mut self.register.content) {
             Content::Proposed { object, .. } => Some(object),
-            Content::Committed | Content::Inherited => None,
+            _ => None,
         }
     }
 
@@ -381,9 +380,7 @@ impl Round {
             && let Some(copy) = survey.find_agreed_copy()
         {
             let stamp = self.build_stamp(&survey, world);
-            return Ok(Progress::Decided(
-                task.decide(Some(copy), stamp, &mut self.register)?.results,
-            ));
+            return Ok(Progress::Decided(task.decide(copy, stamp, &mut self.register)?.results));
         }
         let is_settled = survey.is_settled();
         if !is_settled && survey.latest().key != self.register.key {
@@ -411,6 +408,20 @@ impl Round {
             }
             changed = decision.object;
             let both = current.as_deref().zip(changed.as_deref());
+            let now = stamp.clock.wall_micros / 1000;
+            let extended = both.and_then(|(old, new)| find_extended_expiry(old, new, now));
+            if let Some(expiry) = extended
+                .filter(|_| !decision.is_reservation && !self.is_alone() && task.can_extend())
+                && !(self.is_noted && survey.precedes(expiry))
+            {
+                task.proposed.truncate(earlier);
+                task.needs_note = true;
+                return Ok(match (self.is_noted, self.votes.has_pending()) {
+                    (false, _) => Progress::Next(None),
+                    (true, true) => Progress::Waiting,
+                    (true, false) => Progress::Later,
+                });
+            }
             self.base = both.and_then(|(old, new)| survey.find_base(&task.key, old, new));
             self.result = match decision.is_reservation {
                 true => Progress::Reserved,
@@ -418,17 +429,17 @@ impl Round {
             };
             // A reservation changes no value, so it need not be chosen.
             if decision.is_reservation && is_settled {
-                return Ok(self.commit(changed, effects));
+                return Ok(self.commit(changed.as_deref(), StoreRole::Vote, effects));
             }
         }
+        let has_doubt = task.operation.is_sweep() || survey.has_doubt();
         if is_settled && changed.is_none() {
             let is_spread = survey.is_on_majority(current.as_deref()) && !terms.needs_spread();
             let has_write = matches!(&self.result, Progress::Decided(results)
                 if results.iter().flatten().any(|verdict| verdict.written.is_some()));
             let is_holder = |vote: &Vote| vote.promise().is_some_and(|it| it.copy == current);
             self.holders = (is_spread && has_write).then(|| self.votes.summarize_where(is_holder));
-            let is_read_only =
-                !task.operation.is_sweep() && self.register.refusals == survey.latest().refusals;
+            let is_read_only = !has_doubt && self.register.refusals == survey.latest().refusals;
             if is_read_only && is_spread && survey.is_complete() {
                 return Ok(std::mem::replace(&mut self.result, Progress::Waiting));
             }
@@ -437,18 +448,26 @@ impl Round {
                 self.stage = Stage::Prepare { stragglers_until: Some(until) };
                 return Ok(Progress::Waiting);
             }
-            return Ok(self.commit(current.filter(|_| !is_spread), effects));
+            self.release =
+                has_doubt.then(|| self.build_commit(current.as_deref(), StoreRole::Release));
+            return Ok(self.commit(
+                current.as_deref().filter(|_| !is_spread),
+                StoreRole::Vote,
+                effects,
+            ));
         }
         let skips_accept = self.is_alone() || seeded(Bug::ConditionCheckedBeforeWrite);
         match changed.or(current) {
             Some(object) if !skips_accept => {
                 self.register.content = Content::Proposed { object, cycle };
-                // A plain write could spread a commit that is not synced, and so not chosen yet.
-                let can_commit_early = is_own && is_settled && task.is_unconditional();
-                self.start_accept(can_commit_early, world, effects);
+                self.start_accept(world, effects);
                 Ok(Progress::Waiting)
             }
-            object => Ok(self.commit(object, effects)),
+            object => {
+                self.release =
+                    has_doubt.then(|| self.build_commit(object.as_deref(), StoreRole::Release));
+                Ok(self.commit(object.as_deref(), StoreRole::Vote, effects))
+            }
         }
     }
 
@@ -469,12 +488,7 @@ impl Round {
         now + STRAGGLER_DELAY + PREPARES_PER_ACCEPT * (now - self.started_at)
     }
 
-    fn start_accept(
-        &mut self,
-        can_commit_early: bool,
-        world: &World<'_>,
-        effects: &mut Vec<Effect>,
-    ) {
+    fn start_accept(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
         let request = build_accept(&self.register);
         let is_small = self.register.estimate_bytes() <= MAX_NARROW_BYTES;
         let until = self.compute_late_time(world.now);
@@ -482,9 +496,6 @@ impl Round {
         let is_full = |node| full_until.get(&node).is_some_and(|until| world.now < *until);
         if !full_until.is_empty() && self.votes.ask_if_needed(is_full, &request, effects) {
             self.stage = Stage::WaryAccept;
-        } else if is_small && can_commit_early && self.votes.can_accept_alone(world.me) {
-            self.stage = Stage::OwnAccept { until };
-            self.votes.ask_only(world.me, request, effects);
         } else if is_small && self.votes.has_spare() {
             self.stage = Stage::NarrowAccept { until };
             self.votes.ask_granted(&request, effects);
@@ -494,15 +505,20 @@ impl Round {
         }
     }
 
-    fn commit(&mut self, object: Option<Vec<u8>>, effects: &mut Vec<Effect>) -> Progress {
-        let commit = self.build_commit(object.as_deref());
+    fn commit(
+        &mut self,
+        object: Option<&[u8]>,
+        role: StoreRole,
+        effects: &mut Vec<Effect>,
+    ) -> Progress {
+        let commit = self.build_commit(object, role);
         self.votes.ask_all(&commit, effects);
         self.stage = Stage::Commit(commit);
         Progress::Waiting
     }
 
-    fn build_commit(&self, object: Option<&[u8]>) -> Call {
-        Call::Step(EncodedStep::store(&self.register, object, self.base))
+    fn build_commit(&self, object: Option<&[u8]>, role: StoreRole) -> Call {
+        Call::Step(EncodedStep::store(&self.register, object, self.base, role))
     }
 }
 
@@ -511,5 +527,5 @@ fn build_prepare(register: &Register, wish: Wish) -> Call {
 }
 
 fn build_accept(register: &Register) -> Call {
-    Call::Step(EncodedStep::store(register, None, None))
+    Call::Step(EncodedStep::store(register, None, None, StoreRole::Vote))
 }

@@ -71,7 +71,7 @@ impl Operation {
     }
 
     /// Each value of a record has a dot of its own.
-    pub(super) fn count_dots(&self) -> u64 {
+    pub fn count_dots(&self) -> u64 {
         let request = self.write.as_ref().and_then(|write| ConditionalWrite::decode(&write.body));
         match request.map(|request| request.action) {
             Some(Action::Import(&[values @ 1..=u8::MAX, ..])) => values.into(),

@@ -8,7 +8,7 @@ use crate::causality::replacement::Base;
 use crate::leaves::Contribution;
 use crate::rpc::register::{Content, Register};
 use crate::rpc::step::{Extent, Promise};
-use crate::{Cycle, Hlc, ObjectError, ObjectRef, key_hash, merge_all};
+use crate::{Cycle, Expiry, Hlc, ObjectError, ObjectRef, key_hash, merge_all};
 
 pub(super) struct Survey<'a> {
     votes: &'a Votes,
@@ -20,8 +20,8 @@ impl<'a> Survey<'a> {
     /// `None` without a majority.
     pub(super) fn new(votes: &'a Votes) -> Option<Self> {
         let rank = |promise: &&Promise| match promise.register.content {
-            Content::Inherited => (promise.register.ballot, 0),
-            Content::Proposed { .. } => (promise.register.ballot, 1),
+            Content::Inherited | Content::Noted => (promise.register.ballot, 0),
+            Content::Proposed { .. } | Content::Held { .. } => (promise.register.ballot, 1),
             Content::Committed => (promise.register.ballot, 2),
         };
         let latest = votes.iter().filter_map(Vote::promise).max_by_key(rank)?;
@@ -57,17 +57,7 @@ impl<'a> Survey<'a> {
     /// Spares the replicas that have `current` a merge with the round's new object.
     pub(super) fn find_base(&self, key: &[u8], current: &[u8], new: &[u8]) -> Option<Base> {
         let mut holders = self.promises().filter(|it| it.copy.as_deref() == Some(current));
-        let head = holders.find_map(Promise::find_hash)?;
-        let (old, new) = (ObjectRef::skim(current).ok()?, ObjectRef::skim(new).ok()?);
-        let issuer = new.find_only_sibling().filter(|_| is_replaced_by(&old, &new))?.dot.actor;
-        // Only its copy can show a replica that it has lost a write which a client has seen.
-        let has_only_known_dots = new.dot_entries().next().is_none()
-            && new
-                .vector_entries()
-                .all(|it| it.actor == issuer || it.counter <= old.highest(it.actor));
-        let has_sum = has_only_known_dots && old.find_lasting_dot().is_some();
-        let sum = has_sum.then(|| Contribution::of(key_hash(key), &old, || 0).lasting);
-        Some(Base { head, sum })
+        find_base(key_hash(key), holders.find_map(Promise::find_hash)?, current, new)
     }
 
     pub(super) fn is_on_majority(&self, object: Option<&[u8]>) -> bool {
@@ -75,11 +65,26 @@ impl<'a> Survey<'a> {
             .has_majority(|vote| vote.promise().is_some_and(|it| it.copy.as_deref() == object))
     }
 
-    /// The copy that a majority has, if it [answers a read](can_answer_read).
-    pub(super) fn find_agreed_copy(&self) -> Option<&'a [u8]> {
-        let now = self.wall_micros() / 1000;
-        let mut copies = self.promises().filter_map(|promise| promise.copy.as_deref());
-        copies.find(|copy| self.is_on_majority(Some(copy)) && can_answer_read(Some(copy), now))
+    /// The copy that a majority has without a doubt. It answers a read, even that of an absent key.
+    pub(super) fn find_agreed_copy(&self) -> Option<Option<&'a [u8]>> {
+        self.promises().map(|promise| promise.copy.as_deref()).find(|copy| {
+            self.votes.has_majority(|vote| {
+                vote.promise().is_some_and(|it| {
+                    it.copy.as_deref() == *copy && (!it.has_doubt || seeded(Bug::LookPassesDoubt))
+                })
+            })
+        })
+    }
+
+    pub(super) fn has_doubt(&self) -> bool {
+        self.promises().any(|promise| promise.has_doubt)
+    }
+
+    /// Whether no majority can have called a value with this expiry absent before it has promised.
+    pub(super) fn precedes(&self, expiry: Expiry) -> bool {
+        self.votes.has_majority(|vote| {
+            vote.promise().is_some_and(|it| !expiry.has_passed(it.wall_micros / 1000))
+        })
     }
 
     /// Whether the latest proposal may have become a ghost. It is then dropped, which takes the
@@ -112,13 +117,14 @@ impl<'a> Survey<'a> {
     }
 }
 
-/// Whether an ordered read may return a copy that a majority has, without finishing or burying a proposal.
-///
-/// Copies hold only chosen objects, and whatever a client has been told is on a majority. But an
-/// extension may be on its way to a value that has expired, and the engine hides an expired object.
-/// `now`: milliseconds since the Unix epoch.
-#[inline]
-pub fn can_answer_read(copy: Option<&[u8]>, now: u64) -> bool {
-    let is_live = |object: ObjectRef<'_>| object.siblings().all(|it| !it.expiry.has_passed(now));
-    copy.map_or(seeded(Bug::ReadEndsValue), |copy| ObjectRef::skim(copy).is_ok_and(is_live))
+/// The base with which a replica whose copy is `current` stores `new` unchanged. `head`: the hash of `current`.
+pub(super) fn find_base(key_hash: u64, head: u64, current: &[u8], new: &[u8]) -> Option<Base> {
+    let (old, new) = (ObjectRef::skim(current).ok()?, ObjectRef::skim(new).ok()?);
+    let issuer = new.find_only_sibling().filter(|_| is_replaced_by(&old, &new))?.dot.actor;
+    // Only its copy can show a replica that it has lost a write which a client has seen.
+    let has_only_known_dots = new.dot_entries().next().is_none()
+        && new.vector_entries().all(|it| it.actor == issuer || it.counter <= old.highest(it.actor));
+    let has_sum = has_only_known_dots && old.find_lasting_dot().is_some();
+    let sum = has_sum.then(|| Contribution::of(key_hash, &old, || 0).lasting);
+    Some(Base { head, sum })
 }

@@ -47,6 +47,8 @@ pub(super) struct Task {
     pub has_prepared: bool,
     /// Heads were not enough for a round.
     pub needs_values: bool,
+    /// An operation extends a value, so the replicas must note its rounds.
+    pub needs_note: bool,
     /// A round has failed at a full disk, perhaps only for the sake of another write.
     pub has_met_full_disk: bool,
 }
@@ -63,6 +65,7 @@ impl Task {
             has_reserved: false,
             has_prepared: false,
             needs_values: false,
+            needs_note: false,
             has_met_full_disk: false,
         }
     }
@@ -135,12 +138,16 @@ impl Task {
             })
     }
 
+    pub(super) fn can_extend(&self) -> bool {
+        self.list_operations().any(|it| it.write.as_ref().is_some_and(Write::can_extend))
+    }
+
     pub(super) fn has_only_looks(&self) -> bool {
         self.list_operations().all(|it| it.purpose == Purpose::Look && it.write.is_none())
     }
 
     /// Whether all are plain writes of a linearizable keyspace.
-    pub(super) fn is_unconditional(&self) -> bool {
+    fn is_unconditional(&self) -> bool {
         self.list_operations().all(|operation| {
             operation.terms().is_linearizable
                 && operation.write.as_ref().is_some_and(|write| write.is_plain)
@@ -161,7 +168,7 @@ impl Task {
 
     /// The results of the proposal that `current` descends from. Exact, unlike a token: the actor
     /// proposes nothing else for the key meanwhile.
-    pub(super) fn find_applied(&self, current: &ObjectRef<'_>, actor: Actor) -> Option<Results> {
+    fn find_applied(&self, current: &ObjectRef<'_>, actor: Actor) -> Option<Results> {
         let applied = current.highest(actor);
         let proposal = self.proposed.iter().find(|it| it.last_counter == applied)?;
         (!seeded(Bug::RetryFailsOwnCondition)).then(|| proposal.results.clone())

@@ -103,7 +103,7 @@ fn read_of_all_replicas_takes_one_round_trip() {
 }
 
 /// What a read does after the promises of two replicas with these copies, while the third is silent.
-fn read_two_copies(purpose: Purpose, copies: [Option<&[u8]>; 2]) -> &'static str {
+fn read_two_copies(purpose: Purpose, copies: [Option<&[u8]>; 2], has_doubt: bool) -> &'static str {
     with_proposer(|_, world| {
         let operation = Operation { purpose, ..Operation::default() };
         let mut proposer = Proposer::new(b"key".to_vec(), operation, true, 1_000_000);
@@ -111,7 +111,12 @@ fn read_two_copies(purpose: Purpose, copies: [Option<&[u8]>; 2]) -> &'static str
         let mut effects = Vec::new();
         for (from, copy) in (0..).zip(copies) {
             let copy = copy.map(<[u8]>::to_vec);
-            let promise = Promise { copy, wall_micros: 5000, ..Promise::default() };
+            let promise = Promise {
+                copy,
+                wall_micros: 5000,
+                has_doubt: has_doubt && from == 1,
+                ..Promise::default()
+            };
             proposer.on_response(NodeId(from), Some(Reply::Promise(promise)), world, &mut effects);
         }
         tick_until_effect(&mut proposer, world, &mut effects);
@@ -127,14 +132,21 @@ fn read_two_copies(purpose: Purpose, copies: [Option<&[u8]>; 2]) -> &'static str
 }
 
 #[test]
-fn only_a_look_at_equal_live_copies_stores_nothing_without_the_third_replica() {
+fn only_a_look_at_equal_copies_without_a_doubt_stores_nothing_without_the_third_replica() {
     let [live, expired] =
         [6, 4].map(|millis| create_object(&build_put(b"v").with_expiry(Some(Expiry(millis)))));
     let (live, expired) = (Some(&live[..]), Some(&expired[..]));
-    assert_eq!(read_two_copies(Purpose::Look, [live, live]), "reply");
-    assert_eq!(read_two_copies(Purpose::Decision, [live, live]), "commit");
-    for copies in [[live, None], [None, live], [expired, expired], [None, None]] {
-        assert_eq!(read_two_copies(Purpose::Look, copies), "commit");
+    for copies in [[live, live], [expired, expired], [None, None]] {
+        assert_eq!(read_two_copies(Purpose::Look, copies, false), "reply");
+        assert_eq!(read_two_copies(Purpose::Look, copies, true), "commit");
+        assert_eq!(read_two_copies(Purpose::Decision, copies, false), "commit");
+    }
+    for copies in [[live, None], [None, live]] {
+        assert_eq!(read_two_copies(Purpose::Look, copies, false), "commit");
+    }
+    if cfg!(debug_assertions) {
+        let _watch = coronet_probe::Watch::start(Some(coronet_probe::Bug::LookPassesDoubt));
+        assert_eq!(read_two_copies(Purpose::Look, [None, None], true), "reply");
     }
 }
 
@@ -281,16 +293,21 @@ fn list_effects_of_set(inputs: &[(u128, Reply)]) -> Vec<String> {
 }
 
 #[test]
-fn own_replica_accepts_a_set_first_and_commits_it_last() {
-    let effects = list_effects_of_set(&[0, 2, 1, 0].map(|from| (from, Reply::Stored)));
-    assert_eq!(effects, ["accept 0", "commit 1, commit 2", "commit 0", "written", "done"]);
+fn majority_accepts_a_set_and_all_commit_it() {
+    let effects = list_effects_of_set(&[0, 1, 2, 1, 0].map(|from| (from, Reply::Stored)));
+    assert_eq!(
+        effects,
+        ["accept 0, accept 1", "", "commit 0, commit 1, commit 2", "", "written", "done"]
+    );
 }
 
 #[test]
 fn write_that_a_later_round_finds_applied_counts_only_the_replicas_that_have_it() {
     with_proposer(|_, world| {
         let (mut proposer, effects) = (start_set(world), &mut Vec::new());
-        for (from, reply) in [(0, promise(None)), (1, promise(None)), (0, Some(Reply::Stored))] {
+        let stored = || Some(Reply::Stored);
+        for (from, reply) in [(0, promise(None)), (1, promise(None)), (0, stored()), (1, stored())]
+        {
             proposer.on_response(NodeId(from), reply, world, effects);
         }
         let Step::Store { object, .. } = last_step(effects) else { panic!("{effects:?}") };
@@ -319,9 +336,8 @@ fn write_that_a_later_round_finds_applied_counts_only_the_replicas_that_have_it(
 #[test]
 fn set_is_committed_nowhere_without_the_accept_of_a_majority() {
     let outbid = |from| (from, Reply::Outbid(99));
-    assert_eq!(list_effects_of_set(&[outbid(0)]), ["accept 0", "accept 0, accept 1, accept 2"]);
-    let effects = list_effects_of_set(&[(0, Reply::Stored), outbid(1), outbid(2)]);
-    assert_eq!(effects, ["accept 0", "commit 1, commit 2", "", ""]);
+    let effects = list_effects_of_set(&[(0, Reply::Stored), outbid(1), outbid(1), outbid(2)]);
+    assert_eq!(effects, ["accept 0, accept 1", "", "accept 0, accept 1, accept 2", "", ""]);
 }
 
 pub(super) fn to_step(call: &Call) -> Step<'_> {
@@ -344,9 +360,12 @@ fn confirm_own_copy(old: &[u8], write: impl FnOnce(&mut Write)) -> (Wish, Option
         proposer.take_turn(world, &mut effects);
         let own = Promise { copy: Some(old.to_vec()), wall_micros: 1000, ..Promise::default() };
         let other = Promise { copy: None, extent: Extent::Same, ..own.clone() };
-        for (from, reply) in
-            [(0, Reply::Promise(own)), (1, Reply::Promise(other)), (0, Reply::Stored)]
-        {
+        for (from, reply) in [
+            (0, Reply::Promise(own)),
+            (1, Reply::Promise(other)),
+            (0, Reply::Stored),
+            (1, Reply::Stored),
+        ] {
             proposer.on_response(NodeId(from), Some(reply), world, &mut effects);
         }
         let steps = effects.iter().map(|effect| match effect {
@@ -354,7 +373,7 @@ fn confirm_own_copy(old: &[u8], write: impl FnOnce(&mut Write)) -> (Wish, Option
             other => panic!("{other:?}"),
         });
         match Vec::from_iter(steps)[..] {
-            [_, Step::Prepare { wish, .. }, _, Step::Store { base, .. }, _] => (wish, base),
+            [_, Step::Prepare { wish, .. }, .., Step::Store { base, .. }] => (wish, base),
             ref steps => panic!("{steps:?}"),
         }
     })
@@ -384,49 +403,6 @@ fn find_forward(effects: &[Effect]) -> Option<(NodeId, bool)> {
         return None;
     };
     Some((*to, operation.write.is_some()))
-}
-
-#[test]
-fn outbid_shortcut_is_forwarded_only_if_its_proposal_is_buried() {
-    for is_completed in [false, true] {
-        with_proposer(|_, world| {
-            let effects = &mut Vec::new();
-            // The second write of a key finds it busy.
-            let shortcut = (0..9).find_map(|key| {
-                let [first, _] = [(); 2].map(|()| start_write(world, key, effects));
-                assert!(first.is_queued());
-                Some((first, find_forward(effects)?.0))
-            });
-            let (mut proposer, leader) = shortcut.unwrap();
-            proposer.take_turn(world, effects);
-            (0..2).for_each(|it| proposer.on_response(NodeId(it), promise(None), world, effects));
-            let Step::Store { register, .. } = last_step(effects) else { panic!("{effects:?}") };
-            let register = register.to_register();
-            proposer.on_response(NodeId(0), Some(Reply::Stored), world, effects);
-            for from in [1, 1, 2] {
-                proposer.on_response(NodeId(from), Some(Reply::Outbid(99)), world, effects);
-            }
-            proposer.tick(world, effects);
-            assert_eq!(
-                (find_forward(effects), proposer.is_routing()),
-                (Some((leader, false)), false)
-            );
-
-            let found = is_completed.then(|| register.find_proposal().unwrap().0.to_vec());
-            let read = Reply::Verdict {
-                verdict: Verdict { found, ..Verdict::default() }.encode(),
-                acks: Default::default(),
-            };
-            effects.clear();
-            proposer.on_response(leader, Some(read), world, effects);
-            proposer.tick(world, effects);
-            assert_eq!(
-                matches!(&effects[0], Effect::Reply(RequestOutcome::Decided { verdict, .. }) if verdict.written.is_some()),
-                is_completed
-            );
-            assert_eq!(find_forward(effects), (!is_completed).then_some((leader, true)));
-        });
-    }
 }
 
 #[test]
@@ -515,65 +491,9 @@ fn end_of_the_wait_refuses_only_an_operation_that_is_queued() {
     });
 }
 
-#[test]
-fn shortcut_that_has_no_time_left_for_its_leader_is_busy() {
-    with_proposer(|_, world| {
-        let leader = find_leader(b"key", (0..3).map(NodeId)).unwrap();
-        world.me = NodeId((leader.0 + 1) % 3);
-        let mut proposer = Proposer::new(b"key".to_vec(), Operation::default(), false, 14_000_000);
-        let mut effects = Vec::new();
-        for (now, is_queued) in [(10_000_000, true), (11_900_000, true), (12_000_000, false)] {
-            world.now = now;
-            proposer.tick(world, &mut effects);
-            assert_eq!(proposer.is_queued(), is_queued, "{now}");
-        }
-        let busy = CoordinationError::Refused(ReplicaError::Busy);
-        assert!(matches!(effects[0], Effect::Reply(RequestOutcome::Failed(it)) if it == busy));
-    });
-}
-
-/// A key whose leader is another node.
-fn find_foreign_key(world: &World<'_>) -> u8 {
-    (2..).find(|key| find_leader(&[*key], (0..3).map(NodeId)) != Some(world.me)).unwrap()
-}
-
-#[test]
-fn key_has_no_shortcut_for_a_longer_time_while_rounds_are_slow() {
-    for (promise_time, pause, has_shortcut) in
-        [(1000, 249, false), (1000, 251, true), (50_000, 6000, false), (50_000, 7000, true)]
-    {
-        with_proposer(|_, world| {
-            record_promises(world, promise_time);
-            let key = find_foreign_key(world);
-            start_write(world, key, &mut Vec::new());
-            world.now += pause * 1000;
-            assert_eq!(
-                start_write(world, key, &mut Vec::new()).is_queued(),
-                has_shortcut,
-                "{pause}"
-            );
-        });
-    }
-}
-
 fn outbid(proposer: &mut Proposer, world: &mut World<'_>, effects: &mut Vec<Effect>) {
     for from in [1, 2].map(NodeId) {
         proposer.on_response(from, Some(Reply::Outbid(999)), world, effects);
-    }
-}
-
-#[test]
-fn outbid_shortcut_is_busy_once_it_has_taken_half_of_its_time() {
-    for (now, is_busy) in [((1 << 39) - 1, false), (1 << 39, true)] {
-        with_proposer(|_, world| {
-            let effects = &mut Vec::new();
-            let mut proposer = start_write(world, find_foreign_key(world), effects);
-            world.now = now;
-            proposer.take_turn(world, effects);
-            outbid(&mut proposer, world, effects);
-            assert_eq!(effects.contains(&BUSY), is_busy);
-            assert_eq!(proposer.is_routing(), !is_busy);
-        });
     }
 }
 

@@ -12,8 +12,6 @@ pub(super) enum Vote {
     Pending,
     Promised(Promise),
     Stored,
-    /// The proposer's own replica has accepted, and commits once another one has.
-    Accepted,
     /// The replica has promised a higher ballot.
     Outbid,
     Refused(ReplicaError),
@@ -27,7 +25,7 @@ impl Vote {
     }
 
     pub(super) fn is_hopeful(&self) -> bool {
-        self.is_granted() || matches!(self, Vote::Pending | Vote::Accepted)
+        self.is_granted() || *self == Vote::Pending
     }
 
     pub(super) fn promise(&self) -> Option<&Promise> {
@@ -62,6 +60,14 @@ impl Votes {
         }
     }
 
+    /// Sends a request whose responses do not matter.
+    pub(super) fn tell_all(&self, request: &Call, effects: &mut Vec<Effect>) {
+        let reachable = self.0.iter().filter(|voter| voter.peer.alive);
+        effects.extend(
+            reachable.map(|it| Effect::Send { to: it.peer.node, request: request.clone() }),
+        );
+    }
+
     /// Adds the first reachable replicas, which are the fastest, until a majority has been asked.
     pub(super) fn ask_fastest(&mut self, request: &Call, effects: &mut Vec<Effect>) {
         for at in 0..self.0.len() {
@@ -82,13 +88,6 @@ impl Votes {
                 effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
             }
         }
-    }
-
-    /// Whether the node has promised, and is a majority with either of two reachable others.
-    pub(super) fn can_accept_alone(&self, me: NodeId) -> bool {
-        self.0.len() == 3
-            && self.0.iter().all(|voter| voter.peer.alive && voter.sets == [true, false])
-            && self.0.iter().any(|voter| voter.peer.node == me && voter.vote.is_granted())
     }
 
     /// Begins a step with one replica.
@@ -132,28 +131,6 @@ impl Votes {
         let retained: Vec<bool> = self.iter().map(|vote| is_like(model, vote)).collect();
         for (voter, _) in self.0.iter_mut().zip(retained).filter(|(_, is_retained)| !is_retained) {
             voter.vote = Vote::Unasked;
-        }
-    }
-
-    /// Begins a step with the replicas other than the one that has accepted.
-    pub(super) fn ask_others(&mut self, request: &Call, effects: &mut Vec<Effect>) {
-        for voter in &mut self.0 {
-            if voter.vote.is_granted() {
-                voter.vote = Vote::Accepted;
-            } else {
-                voter.vote = Vote::Pending;
-                effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
-            }
-        }
-    }
-
-    /// Adds the replica that has accepted to the step, once another one has taken that.
-    pub(super) fn ask_accepted(&mut self, request: &Call, effects: &mut Vec<Effect>) {
-        if self.iter().any(Vote::is_granted)
-            && let Some(voter) = self.0.iter_mut().find(|voter| voter.vote == Vote::Accepted)
-        {
-            voter.vote = Vote::Pending;
-            effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
         }
     }
 

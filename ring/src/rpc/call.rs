@@ -87,6 +87,9 @@ pub enum Call {
     Advertise(Box<Advertisement>),
     /// Likewise, with the texts of scripts, each as u32 and bytes.
     LoadScripts(Box<[u8]>),
+    /// The coordinator reaches no majority of the replicas. So this call does not wait for a held
+    /// record, which nobody could release.
+    Passing(Box<Call>),
     /// A call of a later release, or a malformed step. It is refused.
     Unknown,
 }
@@ -97,6 +100,7 @@ impl Call {
         match self {
             Call::Apply { write, hint_for, .. } => hint_for.is_none() && !write.is_last_resort,
             Call::Read { .. } | Call::MonotonicRead { .. } | Call::List { .. } => true,
+            Call::Passing(call) => call.is_refused_if_incomplete(),
             // A round would list and read what the rebuild is fetching anyway.
             Call::SumLeaves { .. } => true,
             // An import may be older than the stable point, and a rebuild would drop it as a ghost.
@@ -122,6 +126,20 @@ impl Call {
             | Call::LoadScripts(_)
             | Call::Unknown => false,
         }
+    }
+
+    /// Whether the response counts toward the quorum of a client's request, and must therefore
+    /// reflect each ordered write that has its reply.
+    pub fn must_see_held_records(&self) -> bool {
+        matches!(
+            self,
+            Call::Apply { hint_for: None, .. }
+                | Call::Merge { hint_for: None, .. }
+                | Call::MergeDelta { hint_for: None, .. }
+                | Call::Read { .. }
+                | Call::MonotonicRead { .. }
+                | Call::List { .. }
+        )
     }
 
     /// The field `hint_for` of the calls that store an object.

@@ -74,6 +74,7 @@ impl Call {
             Call::Advertise(_) => CallKind::Advertise,
             Call::LoadScripts(_) => CallKind::LoadScripts,
             Call::Unknown => CallKind::Unknown,
+            Call::Passing(ref call) => call.kind(),
             Call::ListLeaves { is_transfer, .. } => CallKind::ListLeaves { is_transfer },
             Call::Relay(RelayRequest::Import { .. }) => CallKind::Import,
             Call::Relay(RelayRequest::ListJournal { .. }) => CallKind::ListJournal,

@@ -21,6 +21,11 @@ pub enum Content<O = Vec<u8>> {
         /// When the oldest part of the object was read. Two cycles later it may be a ghost.
         cycle: Cycle,
     },
+    /// Proposed by a direct round, whose client may have its reply already.
+    Held { object: O, cycle: Cycle },
+    /// Only in a *note*, which is stored beside the register of its leaf: this replica's copy of the
+    /// key may lack the object of the ballot.
+    Noted,
 }
 
 /// A repeated write whose condition has failed. Its other attempts must not be applied.
@@ -32,8 +37,8 @@ pub(crate) struct Refusal {
 }
 
 /// Stored and sent as: version u8 (1), ballot u64, key string, count u16 and that many refusals
-/// (token hash u64, time u64), content u8 (0 committed, 1 inherited, 2 proposed: cycle u64 and
-/// object string follow).
+/// (token hash u64, time u64), content u8 (0 committed, 1 inherited, 2 proposed, 3 held, 4 noted). Cycle u64 and
+/// object string follow 2 and 3.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Register {
     /// 0 before the first round.
@@ -69,6 +74,8 @@ impl<'a> RegisterRef<'a> {
             0 => Content::Committed,
             1 => Content::Inherited,
             2 => Content::Proposed { cycle: Cycle(reader.u64()?), object: read_string(reader)? },
+            3 => Content::Held { cycle: Cycle(reader.u64()?), object: read_string(reader)? },
+            4 => Content::Noted,
             _ => return None,
         };
         let bytes = &all[..all.len() - reader.len()];
@@ -80,13 +87,33 @@ impl<'a> RegisterRef<'a> {
     }
 
     pub fn find_proposal(self) -> Option<&'a [u8]> {
-        if let Content::Proposed { object, .. } = self.content { Some(object) } else { None }
+        match self.content {
+            Content::Proposed { object, .. } | Content::Held { object, .. } => Some(object),
+            Content::Committed | Content::Inherited | Content::Noted => None,
+        }
+    }
+
+    pub fn content(self) -> Content<&'a [u8]> {
+        self.content
+    }
+
+    pub fn is_held(self) -> bool {
+        matches!(self.content, Content::Held { .. })
+    }
+
+    /// Appends the register as it is once its proposal is committed.
+    pub(super) fn write_committed(self, into: &mut Vec<u8>) {
+        let proposal = self.find_proposal().map_or(0, |object| 8 + 4 + object.len());
+        into.extend_from_slice(&self.bytes[..self.bytes.len() - proposal - 1]);
+        into.push(0);
     }
 
     pub fn to_register(self) -> Register {
         let content = match self.content {
             Content::Committed => Content::Committed,
             Content::Inherited => Content::Inherited,
+            Content::Held { object, cycle } => Content::Held { object: object.into(), cycle },
+            Content::Noted => Content::Noted,
             Content::Proposed { object, cycle } => {
                 Content::Proposed { object: object.into(), cycle }
             }
@@ -115,10 +142,16 @@ impl From<RegisterRef<'_>> for EncodedRegister {
 }
 
 impl Register {
+    pub fn new_note(ballot: Ballot, key: &[u8]) -> Self {
+        Register { ballot, key: key.to_vec(), content: Content::Noted, refusals: Vec::new() }
+    }
+
     pub fn find_proposal(&self) -> Option<(&[u8], Cycle)> {
         match &self.content {
-            Content::Proposed { object, cycle } => Some((object, *cycle)),
-            Content::Committed | Content::Inherited => None,
+            Content::Proposed { object, cycle } | Content::Held { object, cycle } => {
+                Some((object, *cycle))
+            }
+            Content::Committed | Content::Inherited | Content::Noted => None,
         }
     }
 
@@ -150,8 +183,9 @@ impl Register {
         match &self.content {
             Content::Committed => into.push(0),
             Content::Inherited => into.push(1),
-            Content::Proposed { object, cycle } => {
-                into.push(2);
+            Content::Noted => into.push(4),
+            Content::Proposed { object, cycle } | Content::Held { object, cycle } => {
+                into.push(2 + u8::from(matches!(self.content, Content::Held { .. })));
                 write_u64(cycle.0, into);
                 write_string(object, into);
             }

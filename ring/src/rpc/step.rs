@@ -10,13 +10,17 @@ use crate::causality::replacement::Base;
 
 /// The first byte of a step.
 const TAG_PREPARE: u8 = 1;
-const TAG_STORE: u8 = 2;
+const TAG_VOTE: u8 = 2;
+const TAG_CHOICE: u8 = 3;
+const TAG_RELEASE: u8 = 4;
+const TAG_PROPOSE: u8 = 5;
 
 /// The bits of a promise's flags, which are left out if they are 0.
 const FLAG_TIME_UNSTEADY: u8 = 1;
 const FLAG_HEAD: u8 = 2;
 const FLAG_HASH: u8 = 4;
 const FLAG_SAME: u8 = 8;
+const FLAG_DOUBT: u8 = 16;
 
 /// A request of a proposer, borrowed from its bytes. Its key may be another one of the leaf than that of
 /// the client.
@@ -25,15 +29,91 @@ pub enum Step<'a> {
     /// The replica responds with a [`Promise`].
     Prepare { ballot: Ballot, key: &'a [u8], wish: Wish },
     /// Accept or commit: the replica merges the object, if any, and then stores the register.
-    Store { register: RegisterRef<'a>, object: Option<&'a [u8]>, base: Option<Base> },
+    Store {
+        register: RegisterRef<'a>,
+        object: Option<&'a [u8]>,
+        base: Option<Base>,
+        role: StoreRole,
+    },
+    /// Prepare and accept in one: the replica stores the register if the premise holds for it.
+    Propose { register: RegisterRef<'a>, premise: Premise },
 }
 
-/// What a promise may have in place of the whole copy.
+/// What a [`Step::Store`] says about its round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoreRole {
+    /// The replica refuses it after a higher promise.
+    Vote,
+    /// The vote of a direct round's own replica. Once it is synced, the object is chosen.
+    Choice,
+    /// The object is chosen, so the replica merges it whatever it has promised.
+    Release,
+}
+
+impl StoreRole {
+    fn to_tag(self) -> u8 {
+        match self {
+            StoreRole::Vote => TAG_VOTE,
+            StoreRole::Choice => TAG_CHOICE,
+            StoreRole::Release => TAG_RELEASE,
+        }
+    }
+}
+
+/// What the replica that decides a direct round has found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Premise {
+    /// The ballot of its register, which was committed.
+    pub previous: Ballot,
+    /// The [hash](hash_head) of its copy.
+    pub head: u64,
+    pub wall_micros: u64,
+    pub is_time_unsteady: bool,
+}
+
+impl Premise {
+    /// Appends a [`Step::Propose`].
+    pub fn write_step(self, register: &Register, into: &mut Vec<u8>) {
+        into.reserve(26 + register.estimate_bytes());
+        into.push(TAG_PROPOSE);
+        register.write(into);
+        [self.previous, self.head, self.wall_micros].into_iter().for_each(|it| write_u64(it, into));
+        into.push(self.is_time_unsteady.into());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let [previous, head, wall_micros] = [reader.u64()?, reader.u64()?, reader.u64()?];
+        Some(Premise { previous, head, wall_micros, is_time_unsteady: reader.u8()? != 0 })
+    }
+}
+
+/// Appends the [`Step::Store`] that commits the proposal of a register.
+pub fn write_commit(
+    register: RegisterRef<'_>,
+    base: Option<Base>,
+    role: StoreRole,
+    into: &mut Vec<u8>,
+) {
+    into.push(role.to_tag());
+    register.write_committed(into);
+    write_change(register.find_proposal(), base, into);
+}
+
+fn write_change(object: Option<&[u8]>, base: Option<Base>, into: &mut Vec<u8>) {
+    write_object(object, into);
+    if let Some(Base { head, sum }) = base {
+        [Some(head), sum].into_iter().flatten().for_each(|it| write_u64(it, into));
+    }
+}
+
+/// What a promise may have in place of the whole copy, and what must precede it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Wish {
     pub wants_head: bool,
     /// The proposer has a copy whose head has this [hash](hash_head).
     pub known: Option<u64>,
+    /// The round may extend a value, so the replica first stores a [note](super::register::Content::Noted).
+    pub needs_note: bool,
 }
 
 impl<'a> Step<'a> {
@@ -42,10 +122,24 @@ impl<'a> Step<'a> {
         match reader.u8()? {
             TAG_PREPARE => {
                 let (ballot, key) = (reader.u64()?, read_string(reader)?);
-                let wish = Wish { wants_head: reader.u8() == Some(1), known: reader.u64() };
+                let flags = reader.u8().unwrap_or(0);
+                let wish = Wish {
+                    wants_head: flags & 1 != 0,
+                    needs_note: flags & 2 != 0,
+                    known: reader.u64(),
+                };
                 Some(Step::Prepare { ballot, key, wish })
             }
-            TAG_STORE => Some(Step::Store {
+            TAG_PROPOSE => Some(Step::Propose {
+                register: RegisterRef::read(reader).filter(|register| register.is_held())?,
+                premise: Premise::read(reader)?,
+            }),
+            tag @ (TAG_VOTE | TAG_CHOICE | TAG_RELEASE) => Some(Step::Store {
+                role: match tag {
+                    TAG_VOTE => StoreRole::Vote,
+                    TAG_CHOICE => StoreRole::Choice,
+                    _ => StoreRole::Release,
+                },
                 register: RegisterRef::read(reader)?,
                 object: Some(read_string(reader)?).filter(|object| !object.is_empty()),
                 base: reader.u64().map(|head| Base { head, sum: reader.u64() }),
@@ -57,14 +151,14 @@ impl<'a> Step<'a> {
     pub fn ballot(self) -> Ballot {
         match self {
             Step::Prepare { ballot, .. } => ballot,
-            Step::Store { register, .. } => register.ballot,
+            Step::Store { register, .. } | Step::Propose { register, .. } => register.ballot,
         }
     }
 
     pub fn key(self) -> &'a [u8] {
         match self {
             Step::Prepare { key, .. } => key,
-            Step::Store { register, .. } => register.key,
+            Step::Store { register, .. } | Step::Propose { register, .. } => register.key,
         }
     }
 
@@ -73,6 +167,7 @@ impl<'a> Step<'a> {
             Step::Prepare { .. } => "prepare",
             Step::Store { register, .. } if register.find_proposal().is_some() => "accept",
             Step::Store { .. } => "commit",
+            Step::Propose { .. } => "propose",
         }
     }
 }
@@ -88,21 +183,23 @@ impl EncodedStep {
         write_u64(ballot, &mut bytes);
         write_string(key, &mut bytes);
         if wish != Wish::default() {
-            bytes.push(wish.wants_head.into());
+            bytes.push(u8::from(wish.wants_head) | u8::from(wish.needs_note) << 1);
             wish.known.into_iter().for_each(|hash| write_u64(hash, &mut bytes));
         }
         EncodedStep(Arc::new(bytes))
     }
 
-    pub fn store(register: &Register, object: Option<&[u8]>, base: Option<Base>) -> Self {
+    pub fn store(
+        register: &Register,
+        object: Option<&[u8]>,
+        base: Option<Base>,
+        role: StoreRole,
+    ) -> Self {
         let capacity = 21 + register.estimate_bytes() + object.map_or(0, <[u8]>::len);
         let mut bytes = Vec::with_capacity(capacity);
-        bytes.push(TAG_STORE);
+        bytes.push(role.to_tag());
         register.write(&mut bytes);
-        write_object(object, &mut bytes);
-        if let Some(Base { head, sum }) = base {
-            [Some(head), sum].into_iter().flatten().for_each(|it| write_u64(it, &mut bytes));
-        }
+        write_change(object, base, &mut bytes);
         EncodedStep(Arc::new(bytes))
     }
 
@@ -128,8 +225,13 @@ impl From<Step<'_>> for EncodedStep {
     fn from(step: Step<'_>) -> Self {
         match step {
             Step::Prepare { ballot, key, wish } => Self::prepare(ballot, key, wish),
-            Step::Store { register, object, base } => {
-                Self::store(&register.to_register(), object, base)
+            Step::Store { register, object, base, role } => {
+                Self::store(&register.to_register(), object, base, role)
+            }
+            Step::Propose { register, premise } => {
+                let mut bytes = Vec::new();
+                premise.write_step(&register.to_register(), &mut bytes);
+                EncodedStep(Arc::new(bytes))
             }
         }
     }
@@ -147,6 +249,8 @@ pub struct Promise {
     pub stable_point: Hlc,
     /// See [`TokenClock`](crate::causality::token_clock::TokenClock).
     pub is_time_unsteady: bool,
+    /// The replica holds a record of the key or has a note of one, so its copy answers no read.
+    pub has_doubt: bool,
 }
 
 /// How much of its copy a promise has. Less than the whole needs a [`Wish`].
@@ -188,7 +292,9 @@ impl Promise {
             Extent::Head { hash } => (FLAG_HEAD | FLAG_HASH, hash),
             Extent::Same => (FLAG_SAME, None),
         };
-        let flags = (u8::from(self.is_time_unsteady) * FLAG_TIME_UNSTEADY) | of_extent;
+        let flags = (u8::from(self.is_time_unsteady) * FLAG_TIME_UNSTEADY)
+            | (u8::from(self.has_doubt) * FLAG_DOUBT)
+            | of_extent;
         into.extend((flags != 0).then_some(flags));
         hash.into_iter().for_each(|hash| write_u64(hash, into));
     }
@@ -212,6 +318,7 @@ impl Promise {
             wall_micros,
             stable_point: Hlc(stable_point),
             is_time_unsteady: flags & FLAG_TIME_UNSTEADY != 0,
+            has_doubt: flags & FLAG_DOUBT != 0,
         })
     }
 }
@@ -222,6 +329,7 @@ pub struct RegisterPage {
     pub highest: Ballot,
     /// The first leaf of the next page; 0 after the last one.
     pub next: u8,
+    /// With their notes.
     pub registers: Vec<Register>,
 }
 

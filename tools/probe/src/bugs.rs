@@ -389,5 +389,21 @@ crate::named_enum! {
         VisibleValueReused = "visible-value-reused",
         /// The fast path counts a replica toward W although it ignores its report.
         ReporterCounts = "reporter-counts",
+        /// A replica holds the proposal of a direct round although its copy differs.
+        ProposalPassesCopy = "proposal-passes-copy",
+        /// A replica holds the proposal of a direct round although its register differs.
+        ProposalPassesRegister = "proposal-passes-register",
+        /// The copy of a replica that holds a record counts toward the quorum of a request.
+        RequestPassesDoubt = "request-passes-doubt",
+        /// The copy of a replica that holds a record answers an ordered read in a round.
+        LookPassesDoubt = "look-passes-doubt",
+        /// A replica forgets at a restart which records it holds.
+        RestartEndsDoubt = "restart-ends-doubt",
+        /// A request that reaches no majority waits for a held record.
+        MinorityAwaitsRelease = "minority-awaits-release",
+        /// A direct round replies once one replica holds its proposal.
+        OneHoldChooses = "one-hold-chooses",
+        /// A direct round whose proposal may be held starts again as a first attempt.
+        DirectAttemptForgotten = "direct-attempt-forgotten",
     }
 }

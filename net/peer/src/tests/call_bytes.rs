@@ -23,7 +23,8 @@ use coronet_ring::rpc::operation::{Operation, Purpose, Terms, Verdict, Write};
 use coronet_ring::rpc::register::{Content, Register};
 use coronet_ring::rpc::repair_log::LogPosition;
 use coronet_ring::rpc::step::{
-    EncodedStep, Extent, HandoverRequest, Promise, RegisterPage, Step, Wish,
+    EncodedStep, Extent, HandoverRequest, Premise, Promise, RegisterPage, Step, StoreRole, Wish,
+    write_commit,
 };
 use coronet_ring::rpc::sums::{LogPage, SumsRequest, SumsSnapshot};
 use coronet_ring::rpc::{
@@ -247,20 +248,58 @@ fn messages_of_rounds_have_fixed_bytes() {
         pin_call(
             name,
             Prepare,
-            Call::Step(EncodedStep::prepare(7, b"other", Wish { wants_head, known })),
+            Call::Step(EncodedStep::prepare(
+                7,
+                b"other",
+                Wish { wants_head, known, needs_note: false },
+            )),
         );
     }
-    pin_call("store.accept", Store, Call::Step(EncodedStep::store(&build_proposal(), None, None)));
+    pin_call(
+        "store.accept",
+        Store,
+        Call::Step(EncodedStep::store(&build_proposal(), None, None, StoreRole::Vote)),
+    );
     for (name, base) in [
         ("store.commit", None),
         ("store.commit.base", Some(Base { head: 8, sum: None })),
         ("store.commit.sum", Some(Base { head: 8, sum: Some(9) })),
     ] {
-        let commit = EncodedStep::store(&build_register(Content::Committed), Some(b"object"), base);
+        let commit = EncodedStep::store(
+            &build_register(Content::Committed),
+            Some(b"object"),
+            base,
+            StoreRole::Vote,
+        );
         assert!(matches!(commit.decode(), Step::Store { base: read, .. } if read == base));
         assert_eq!(EncodedStep::from(commit.decode()), commit);
         pin_call(name, Store, Call::Step(commit));
     }
+    let noted = Wish { needs_note: true, ..Wish::default() };
+    pin_call("prepare.note", Prepare, Call::Step(EncodedStep::prepare(7, b"other", noted)));
+    let held = build_register(Content::Held { object: "object".into(), cycle: Cycle(8) });
+    let premise = Premise { previous: 6, head: 8, wall_micros: 9, is_time_unsteady: true };
+    let mut bytes = Vec::new();
+    premise.write_step(&held, &mut bytes);
+    let proposal = EncodedStep::copy_from(&bytes).unwrap();
+    let register = held.encode();
+    assert_eq!(proposal.decode(), Step::Propose { register: register.decode(), premise });
+    pin_call("propose", Store, Call::Step(proposal));
+    for (name, role) in [("store.choice", StoreRole::Choice), ("store.release", StoreRole::Release)]
+    {
+        let commit =
+            EncodedStep::store(&build_register(Content::Committed), Some(b"object"), None, role);
+        let mut bytes = Vec::new();
+        write_commit(register.decode(), None, role, &mut bytes);
+        assert_eq!(bytes, commit.as_bytes());
+        pin_call(name, Store, Call::Step(commit));
+    }
+    pin_call(
+        "passing",
+        CallKind::Read,
+        Call::Passing(Box::new(Call::Read { max_inline_bytes: 7 })),
+    );
+    pin_reply("promise.doubt", Reply::Promise(Promise { has_doubt: true, ..build_promise(false) }));
     for (name, operation) in list_operations() {
         pin_call(&format!("forward.{name}"), Forward, Call::Forward(operation.into()));
     }

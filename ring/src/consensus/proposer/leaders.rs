@@ -1,30 +1,20 @@
-//! Chooses the leader of an operation, forwards it there, and ends a shortcut that has failed.
+//! Chooses the leader of an operation, and forwards it there.
 
 use std::sync::Arc;
 
-use coronet_probe::{Bug, seeded};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{FORWARD_TIMEOUT, Phase, Proposer, QUEUE_TIMEOUT};
-use crate::causality::repetition::Repetition;
 use crate::consensus::ballots::MAX_CONGESTION_TIME;
 use crate::consensus::round::World;
 use crate::coordinate::Effect;
 use crate::leaves::leaf_of;
-use crate::rpc::operation::{Operation, Verdict};
+use crate::rpc::operation::Verdict;
 use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
-use crate::{Micros, NodeId, ObjectRef, key_hash};
-
-/// A shortcut that waits for its turn looks this often whether it still pays.
-const REVIEW_INTERVAL: Micros = 100_000;
+use crate::{Micros, NodeId, key_hash};
 
 impl Proposer {
-    pub(super) fn choose_leader(
-        &mut self,
-        can_bypass: bool,
-        world: &mut World<'_>,
-        effects: &mut Vec<Effect>,
-    ) {
+    pub(super) fn choose_leader(&mut self, world: &mut World<'_>, effects: &mut Vec<Effect>) {
         let alive = world.replicas.replicas.iter().filter(|peer| peer.alive).map(|peer| peer.node);
         let leaders = alive.filter(|node| !self.passed_leaders.contains(node));
         let leader = find_leader(&self.task.key, leaders.clone());
@@ -36,10 +26,6 @@ impl Proposer {
             _ if self.is_inbound => (Phase::Queued, latest_start),
             None => return self.give_up(world, effects),
             Some(leader) if leader == world.me => (Phase::Queued, latest_start),
-            Some(_) if can_bypass && world.replicas.is_serving(world.me) => {
-                self.bypassed_leader = leader;
-                (Phase::Queued, latest_start.min(world.now + REVIEW_INTERVAL))
-            }
             Some(to) => {
                 self.basis = (world.topology, world.cycle);
                 (self.forwarded_at, self.silent_since) = (world.now, world.now);
@@ -84,18 +70,10 @@ impl Proposer {
                     return self.on_busy_leader(world, effects);
                 }
             }
-            _ => {
-                if let Some(write) = &mut Arc::make_mut(&mut self.task.operation).write {
-                    self.has_lost_attempt = true;
-                    write.repetition.get_or_insert(Repetition::Retry);
-                    if seeded(Bug::ScriptRunsTwice) && write.is_script() {
-                        (write.token[0], write.repetition) = (!write.token[0], None);
-                    }
-                }
-            }
+            _ => self.record_lost_attempt(),
         }
         self.passed_leaders.push(leader);
-        self.choose_leader(false, world, effects);
+        self.choose_leader(world, effects);
     }
 
     /// An overloaded leader refuses at once, or after a long wait, and must not get the work again.
@@ -112,77 +90,6 @@ impl Proposer {
     /// With less, an attempt that takes as long as the last one would end in doubt.
     fn has_half_of_its_time(&self, now: Micros) -> bool {
         now < self.started_at.unwrap_or(0).midpoint(self.deadline)
-    }
-
-    /// Behind large values a shortcut saves nothing, and after a collision too little time is left.
-    pub(super) fn review_shortcut(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
-        match world.ballots.is_congested(world.now) {
-            true => self.return_to_routing(world, effects),
-            false => self.wakes_at = self.latest_start.min(world.now + REVIEW_INTERVAL),
-        }
-    }
-
-    /// Further rounds could starve beside those of the leader. But the leader would know a proposal
-    /// only by its token, which a busy key forgets.
-    pub(super) fn end_shortcut(
-        &mut self,
-        leader: NodeId,
-        world: &World<'_>,
-        effects: &mut Vec<Effect>,
-    ) {
-        if self.task.proposed.is_empty() {
-            return self.return_to_routing(world, effects);
-        }
-        (self.phase, self.wakes_at) = (Phase::Yielding(leader), world.now);
-    }
-
-    pub(super) fn start_inquiry(
-        &mut self,
-        leader: NodeId,
-        world: &World<'_>,
-        effects: &mut Vec<Effect>,
-    ) {
-        self.silent_since = world.now;
-        let read = Operation { n: self.task.operation.n, ..Operation::default() };
-        self.basis = (world.topology, world.cycle);
-        effects.push(Effect::Send { to: leader, request: Call::Forward(Arc::new(read)) });
-        (self.phase, self.wakes_at) = (Phase::Inquiring(leader), world.now + self.forward_timeout);
-    }
-
-    fn return_to_routing(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
-        self.bypassed_leader = None;
-        if !self.has_half_of_its_time(world.now) {
-            self.error = Some(CoordinationError::Refused(ReplicaError::Busy));
-            return self.give_up(world, effects);
-        }
-        self.pause(Phase::Routing, world, effects);
-    }
-
-    /// The read has either completed the proposal or buried it.
-    pub(super) fn on_inquiry_reply(
-        &mut self,
-        reply: Option<Reply>,
-        world: &World<'_>,
-        effects: &mut Vec<Effect>,
-    ) {
-        let applied = reply.as_ref().and_then(|reply| {
-            let Reply::Verdict { verdict, acks } = reply else { return None };
-            let read = Verdict::decode(verdict)?;
-            let current = read.found.as_deref().map_or(Ok(ObjectRef::default()), ObjectRef::decode);
-            Some((self.task.find_applied(&current.ok()?, world.ballots.actor), *acks))
-        });
-        match applied {
-            Some((Some(results), acks)) => self.reply_with(results, acks, world, effects),
-            Some((None, _)) => {
-                self.task.proposed.clear();
-                self.return_to_routing(world, effects);
-            }
-            None => {
-                // A silent leader is no competitor.
-                self.bypassed_leader.take_if(|_| reply.is_none());
-                self.pause(Phase::Paused, world, effects);
-            }
-        }
     }
 }
 

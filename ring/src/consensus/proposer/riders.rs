@@ -36,7 +36,6 @@ impl Proposer {
             [self.deadline, other.deadline].map(|at| at.saturating_sub(now).min(AMPLE_TIME));
         let is_taken = other.is_queued()
             && (!self.task.has_prepared || seeded(Bug::RiderJoinsLate))
-            && self.bypassed_leader.or(other.bypassed_leader).is_none()
             && own_time.max(its_time) <= 2 * own_time.min(its_time)
             && self.task.add_rider(id, &other.task);
         if is_taken {

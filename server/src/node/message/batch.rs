@@ -5,12 +5,15 @@ use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
 use coronet_peer::record::{Answer, Record};
+use coronet_ring::causality::replacement::Base;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::quorum::AckSummary;
 use coronet_ring::rpc::PutOptions;
+use coronet_ring::rpc::operation::Verdict;
+use coronet_ring::rpc::register::Ballot;
 use coronet_ring::{Conflicts, Cycle, Hlc, KeyspaceId, Micros, Subpartition};
 
-use super::{CoreMessage, PendingReply};
+use super::{ConsensusRequest, CoreMessage, PendingReply};
 
 /// Larger objects take the general path: their cost is in their bytes.
 pub const MAX_RECORD_BYTES: usize = 16 << 10;
@@ -51,6 +54,7 @@ impl Arena {
 pub struct DataBatch {
     /// Ascending by RPC id, without gaps. The receiver takes them before the answers.
     pub requests: Vec<FastRequest>,
+    pub rounds: Vec<DirectRound>,
     /// Each with its RPC id.
     pub answers: Vec<(u64, BatchedAnswer)>,
     pub arena: Arena,
@@ -63,6 +67,7 @@ pub struct ControlBatch {
     pub records: Vec<InboundRecord>,
     /// Requests that have reached their quorum.
     pub replies: Vec<(Ticket, AckSummary)>,
+    pub rounds: Vec<(Ticket, RoundNews)>,
     pub arena: Arena,
     pub transit_bytes: usize,
 }
@@ -127,7 +132,44 @@ impl FastOperation {
     }
 }
 
-/// A request in its batch.
+/// An ordered write that the data core has decided on its own copy.
+#[derive(Debug)]
+pub struct DirectRound {
+    pub request: ConsensusRequest,
+    pub verdict: Verdict,
+    /// The version of the topology by which the data core is a replica.
+    pub topology: u64,
+    pub cycle: Cycle,
+    /// 0 if the key does not change.
+    pub ballot: Ballot,
+    pub step: DirectStep,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum DirectStep {
+    Confirm {
+        head: u64,
+    },
+    /// `proposal` is an encoded step.
+    Propose {
+        proposal: Span,
+        base: Option<Base>,
+    },
+}
+
+/// What has become of a [`DirectRound`].
+#[derive(Debug, Clone, Copy)]
+pub enum RoundNews {
+    /// For the core of the connection. The others are for the core that has decided.
+    Decided(AckSummary),
+    /// A replica has refused, and has seen this ballot.
+    Outbid(Ballot),
+    Abandoned {
+        is_in_doubt: bool,
+    },
+}
+
+/// A request or a direct round in its batch.
 #[derive(Debug, Clone)]
 pub struct Ticket {
     pub batch: Arc<DataBatch>,
@@ -135,6 +177,10 @@ pub struct Ticket {
 }
 
 impl Ticket {
+    pub fn round(&self) -> &DirectRound {
+        &self.batch.rounds[self.index]
+    }
+
     #[inline]
     pub fn request(&self) -> &FastRequest {
         &self.batch.requests[self.index]

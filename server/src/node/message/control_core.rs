@@ -158,6 +158,10 @@ pub struct ConsensusRequest {
     pub key: Vec<u8>,
     pub deadline: Micros,
     pub operation: rpc::operation::Operation,
+    /// A direct round has proposed the write.
+    pub has_lost_attempt: bool,
+    /// That of the data core, which also sees the direct rounds of other nodes. 0 if it is unknown.
+    pub highest_ballot: rpc::register::Ballot,
 }
 
 /// What a data core contributes to the [`NodeView`].

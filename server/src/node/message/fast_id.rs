@@ -3,16 +3,17 @@
 //! | bits | content |
 //! |---|---|
 //! | 59 to 62 | the control core, as in every RPC id |
-//! | 48 to 58 | the data core of the request plus 1; 2046 for a step; 2047 for the request of another node |
+//! | 48 to 58 | the data core of the request plus 1; 2045 for a direct round; 2046 for a step; 2047 for the request of another node |
 //! | 47 | 1 |
 //! | 4 to 46 | the sequence number, which repeats after 100 days of a million requests per second |
-//! | 0 to 3 | the position of the replica in its set |
+//! | 0 to 3 | the position of the replica in its set; 4 more in a release |
 //!
 //! A step of a round instead has the low 31 bits of its request's id in bits 16 to 46, and its number below them.
 
 use crate::node::{ControlId, CoreId};
 
 const SOURCE_SHIFT: u32 = 48;
+const ROUND: u64 = 2045;
 const STEP: u64 = 2046;
 const OTHER_NODE: u64 = 2047;
 const FAST: u64 = 1 << 47;
@@ -32,6 +33,12 @@ pub(in crate::node) enum FastId {
     Inbound {
         sequence: u64,
     },
+    /// A direct round of this node has sent it to one replica.
+    Round {
+        sequence: u64,
+        position: usize,
+        is_release: bool,
+    },
     /// A proposer of this node has sent it to one replica.
     Step {
         request: u64,
@@ -45,6 +52,9 @@ impl FastId {
         let (source, sequence, position) = match self {
             FastId::Own { core, sequence, position } => (u64::from(core.0) + 1, sequence, position),
             FastId::Inbound { sequence } => (OTHER_NODE, sequence, 0),
+            FastId::Round { sequence, position, is_release } => {
+                (ROUND, sequence, position + 4 * usize::from(is_release))
+            }
             FastId::Step { request, number } => {
                 let place = (request & REQUEST_MASK) << REQUEST_SHIFT | u64::from(number);
                 return control.tag_rpc_id(STEP << SOURCE_SHIFT | FAST | place);
@@ -62,6 +72,9 @@ impl FastId {
         match rpc_id >> SOURCE_SHIFT & OTHER_NODE {
             source if source == 0 || rpc_id & FAST == 0 => None,
             OTHER_NODE => Some(FastId::Inbound { sequence }),
+            ROUND => {
+                Some(FastId::Round { sequence, position: position % 4, is_release: position >= 4 })
+            }
             STEP => Some(FastId::Step {
                 request: rpc_id >> REQUEST_SHIFT & REQUEST_MASK,
                 number: rpc_id as u16,

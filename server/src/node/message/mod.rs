@@ -15,8 +15,8 @@ mod secondary;
 
 pub use address::{ClientReply, ConnId, PendingReply, ReplyAddress, ReplyDetail, Sequel, Waiter};
 pub use batch::{
-    Arena, BatchedAnswer, ControlBatch, DataBatch, FastGet, FastOperation, FastPut, FastRequest,
-    InboundRecord, MAX_RECORD_BYTES, Ticket,
+    Arena, BatchedAnswer, ControlBatch, DataBatch, DirectRound, DirectStep, FastGet, FastOperation,
+    FastPut, FastRequest, InboundRecord, MAX_RECORD_BYTES, RoundNews, Ticket,
 };
 pub use commands::{
     AdminCommand, AdminResult, ClusterCommand, CoreDone, KeyspaceCommand, RepairCommand,

@@ -106,12 +106,16 @@ fn allocate_like<T>(entries: &[T]) -> Vec<T> {
 impl CoreBatch for DataBatch {
     #[inline]
     fn count_bytes(&self) -> usize {
-        size_of_val(&self.requests[..]) + size_of_val(&self.answers[..]) + self.arena.0.len()
+        size_of_val(&self.requests[..])
+            + size_of_val(&self.rounds[..])
+            + size_of_val(&self.answers[..])
+            + self.arena.0.len()
     }
 
     fn clear(&mut self) {
         self.requests.clear();
         self.answers.clear();
+        self.rounds.clear();
         self.arena.0.clear();
         self.transit_bytes = 0;
     }
@@ -121,6 +125,7 @@ impl CoreBatch for DataBatch {
         DataBatch {
             requests,
             answers,
+            rounds: allocate_like(&self.rounds),
             arena: Arena(allocate_like(&self.arena.0)),
             transit_bytes: 0,
         }
@@ -134,12 +139,16 @@ impl CoreBatch for DataBatch {
 impl CoreBatch for ControlBatch {
     #[inline]
     fn count_bytes(&self) -> usize {
-        size_of_val(&self.records[..]) + size_of_val(&self.replies[..]) + self.arena.0.len()
+        size_of_val(&self.records[..])
+            + size_of_val(&self.rounds[..])
+            + size_of_val(&self.replies[..])
+            + self.arena.0.len()
     }
 
     fn clear(&mut self) {
         self.records.clear();
         self.replies.clear();
+        self.rounds.clear();
         self.arena.0.clear();
         self.transit_bytes = 0;
     }
@@ -149,6 +158,7 @@ impl CoreBatch for ControlBatch {
         ControlBatch {
             records,
             replies,
+            rounds: allocate_like(&self.rounds),
             arena: Arena(allocate_like(&self.arena.0)),
             transit_bytes: 0,
         }

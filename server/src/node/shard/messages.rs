@@ -98,6 +98,10 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Batch(batch) => {
                 inner.replica.execute_records(&batch);
                 inner.requests.send_fast_replies(&batch.replies);
+                batch
+                    .rounds
+                    .iter()
+                    .for_each(|(ticket, news)| inner.requests.on_round_news(ticket.round(), *news));
             }
             // `NodeCore` passes control messages to the control core.
             CoreMessage::Control(_) | CoreMessage::Secondary(_) => {}

@@ -173,6 +173,7 @@ impl<E: NodeEnv> Shard<E> {
         inner.requests.refuse_late_requests(now);
         inner.connections.tick(now);
         inner.damage_repair.repair_damage();
+        inner.replica.tick();
         inner.sweeper.tick();
         if inner.intake.resp().is_report_due(now) {
             let databases = inner.key_sampler.collect_samples();
@@ -255,6 +256,9 @@ impl<E: NodeEnv> ShardInner<E> {
             CommitWaiter::Replica(write) => {
                 self.replica.complete_replica_write(&write, result.is_ok())
             }
+            CommitWaiter::Verdict(verdict) => {
+                self.requests.complete_lone_round(verdict, result.is_ok())
+            }
             CommitWaiter::Hint(location) => self.store.hints().mark_location(*location),
         }
     }
@@ -269,6 +273,10 @@ impl<E: NodeEnv> ShardInner<E> {
             CommitWaiter::Replica(write) => {
                 self.replica.complete_replica_write(&write, false);
                 write.hint.map(CommitWaiter::Hint)
+            }
+            CommitWaiter::Verdict(verdict) => {
+                self.requests.complete_lone_round(verdict, false);
+                None
             }
             hint @ CommitWaiter::Hint(_) => Some(hint),
         }

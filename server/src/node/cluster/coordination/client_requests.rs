@@ -60,7 +60,16 @@ impl CoordinatedRequest {
         let CoordinatedRequest { reply_to, keyspace, n, leaf, key, .. } = self;
         let operation = rpc::operation::Operation { n, purpose: Purpose::Look, write: None };
         let deadline = self.operation.deadline();
-        ConsensusRequest { client: Some(reply_to), keyspace, leaf, key, deadline, operation }
+        ConsensusRequest {
+            client: Some(reply_to),
+            keyspace,
+            leaf,
+            key,
+            deadline,
+            operation,
+            has_lost_attempt: false,
+            highest_ballot: 0,
+        }
     }
 }
 
@@ -80,7 +89,17 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     fn run_proposer(&mut self, request: ConsensusRequest, forwarder: Option<Forwarder>) {
-        let ConsensusRequest { client, keyspace, leaf, key, deadline, operation } = request;
+        let ConsensusRequest {
+            client,
+            keyspace,
+            leaf,
+            key,
+            deadline,
+            operation,
+            has_lost_attempt,
+            highest_ballot,
+        } = request;
+        self.turns.ballots(&self.env).observe(highest_ballot);
         let bytes = key.len() + operation.estimate_bytes();
         let has_room = self.requests.has_room_for(bytes);
         let id = self.requests.next_request_id();
@@ -94,23 +113,23 @@ impl<E: NodeEnv> Coordination<E> {
             cycle: self.admission.cycle(),
             topology: None,
             leaf: Some(leaf),
+            can_pass: false,
         };
         if let Some(forwarder) = forwarder {
-            let replication = Replication::new(keyspace, operation.n);
-            let is_inquiry = operation.write.is_none()
-                && !operation.is_sweep()
-                && self.replica_sets.is_write_target(forwarder.node, leaf, replication);
-            if is_inquiry {
-                self.turns.add_inquiry(id);
-            }
             self.forwarders.add(id, forwarder, to_micros(self.env.now()));
         }
-        let proposer = Proposer::new(key, operation, forwarder.is_some(), deadline);
+        let mut proposer = Proposer::new(key, operation, forwarder.is_some(), deadline);
+        if has_lost_attempt {
+            proposer.record_lost_attempt();
+        }
         self.requests.insert(id, info, Coordinator::Consensus(proposer), bytes);
         if has_room {
             return self.handle_input(id, Input::Tick);
         }
-        let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+        let busy = RequestOutcome::Failed(match has_lost_attempt {
+            true => CoordinationError::InDoubt { acknowledgments: 0, required: 2 },
+            false => CoordinationError::Refused(ReplicaError::Busy),
+        });
         self.run_effects(id, vec![Effect::Reply(busy), Effect::Done]);
     }
 
@@ -207,6 +226,7 @@ impl<E: NodeEnv> Coordination<E> {
             cycle,
             topology: Some(topology),
             leaf: None,
+            can_pass: !replicas.has_majority(),
         };
         let now = to_micros(self.env.now());
         let mut effects = self.requests.take_effect_buffer();

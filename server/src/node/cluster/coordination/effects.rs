@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use crate::node::overload::transit;
 use coronet_peer::PeerMessage;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::Replication;
 use coronet_ring::consensus::{Proposer, World};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::rpc::{Call, CallKind, CoordinationError, ReplicaError, Reply};
+use coronet_ring::rpc::{Call, CoordinationError, ReplicaError, Reply};
+use coronet_ring::{NodeId, PartitionId, Replication};
 
 use super::Coordination;
 use super::explain::ExplainedTurn;
@@ -189,10 +189,11 @@ impl<E: NodeEnv> Coordination<E> {
                     };
                     let Some(info) = self.requests.get(id) else { continue };
                     let kind = request.kind();
-                    // The inquiries of two nodes must not wait for each other's window.
-                    if kind == CallKind::Forward {
-                        self.round_window.end_round(id);
-                    }
+                    let request =
+                        match request.must_see_held_records() && self.can_pass(info, partition) {
+                            true => Call::Passing(Box::new(request)),
+                            false => request,
+                        };
                     let request = OutgoingRequest {
                         keyspace: info.keyspace,
                         partition,
@@ -215,12 +216,7 @@ impl<E: NodeEnv> Coordination<E> {
                     // If the send fails, the next read repairs the replica.
                     let _ = self.send_request(to, request, RpcPurpose::FireAndForget);
                 }
-                Effect::Hint { target, .. } if self.replica_sets.is_replaced(target) => {}
-                // A stale node compares all keys when it returns.
-                Effect::Hint { target, .. } if self.replica_sets.is_absent(target) => {}
-                // Garbage collection does not wait for a node that is not placed yet, so its hints
-                // could become ghosts. Anti-entropy repairs the target instead.
-                Effect::Hint { .. } if !self.is_placed() => {}
+                Effect::Hint { target, .. } if !self.needs_hint(target) => {}
                 Effect::Hint { target, object } => {
                     let Some(info) = self.requests.get(id) else { continue };
                     // If this node itself has missed the object, it needs no hint to merge it.
@@ -238,6 +234,23 @@ impl<E: NodeEnv> Coordination<E> {
         self.requests.recycle_effect_buffer(queue.into());
     }
 
+    /// Whether the request has no majority of the replicas, and so promises no order.
+    fn can_pass(&self, info: &RequestInfo, partition: PartitionId) -> bool {
+        if !info.key.is_empty() {
+            return info.can_pass;
+        }
+        let (sets, replication) = (&self.replica_sets, Replication::new(info.keyspace, info.n));
+        sets.split_partition(partition).any(|it| !sets.get(it, replication).has_majority())
+    }
+
+    /// A stale node compares all keys when it returns. Garbage collection does not wait for a node
+    /// that is not placed yet, so its hints could become ghosts; anti-entropy repairs the target instead.
+    pub(super) fn needs_hint(&self, target: NodeId) -> bool {
+        !self.replica_sets.is_replaced(target)
+            && !self.replica_sets.is_absent(target)
+            && self.is_placed()
+    }
+
     fn is_placed(&self) -> bool {
         let Some(topology) = self.replica_sets.topology() else { return false };
         let mut tables = std::iter::once(topology.table()).chain(topology.other_table());
@@ -248,7 +261,6 @@ impl<E: NodeEnv> Coordination<E> {
         if let Some(reply_to) = self.requests.take_reply_address(id) {
             return self.send_outcome(reply_to, outcome);
         }
-        self.turns.remove_inquiry(id);
         if let Some(Forwarder { lane, node, rpc_id }) = self.forwarders.take(id) {
             let links = self.lanes[lane].links_mut();
             let response = match to_leader_reply(outcome) {
@@ -271,6 +283,7 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     pub fn tick_requests(&mut self) {
+        self.tick_direct_rounds(self.env.now());
         let now = to_micros(self.env.now());
         for rpc_id in self.fast_requests.list_due(now) {
             let hedges = &mut self.requests.budgets().hedge;

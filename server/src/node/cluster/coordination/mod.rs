@@ -10,7 +10,7 @@
 //! coordinators, their timers and pending RPCs, and bounds them: beyond 100,000 requests, 512 MiB
 //! in total or 64 MiB without a reply, a request is refused as "busy", and so is a read whose
 //! copies exceed the 512 MiB. [`admission`] checks the requests of other nodes. Healthy requests
-//! need no coordinator: they take the [`fast`] path. The proposers of conditional operations
+//! need no coordinator: they take the [`fast`] path, or are [`direct`] rounds. The proposers of conditional operations
 //! wait for their [`turns`] and for the [`round_window`], or ride with one that has both. Their
 //! [`steps`] share the batches of the fast path. The [`forwarders`] of such operations learn whether
 //! these still wait.
@@ -22,6 +22,7 @@
 mod admission;
 mod client_requests;
 mod departure;
+mod direct;
 mod effects;
 mod explain;
 mod fast;
@@ -53,6 +54,7 @@ use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::{ControlId, NodeEnv};
 pub(super) use admission::Admission;
 use departure::Departures;
+use direct::DirectRounds;
 use fast::{InboundRecords, OwnRequests};
 use forwarders::Forwarders;
 use latency::Latencies;
@@ -105,6 +107,7 @@ pub(super) struct Coordination<E: NodeEnv> {
     forwarders: Forwarders,
     round_window: RoundWindow,
     fast_requests: OwnRequests<E>,
+    direct: DirectRounds,
     inbound_records: InboundRecords<E>,
     outbox: Outbox<ControlBatch>,
     /// Reused for the responses to steps that arrive together, each with its RPC id.
@@ -127,6 +130,7 @@ impl<E: NodeEnv> Coordination<E> {
     ) -> Self {
         Coordination {
             fast_requests: OwnRequests::new(env.clone(), partition_map.cores()),
+            direct: DirectRounds::new(control),
             inbound_records: InboundRecords::new(env.clone(), control, partition_map),
             outbox: Outbox::new(partition_map.cores().into()),
             step_replies: Vec::new(),
@@ -213,7 +217,8 @@ impl<E: NodeEnv> Coordination<E> {
 
     pub(super) fn counters(&self) -> CoordinationCounters {
         let mut counters = self.requests.counters();
-        counters.requests_running += self.fast_requests.count_requests() as u64;
+        counters.requests_running +=
+            (self.fast_requests.count_requests() + self.direct.len()) as u64;
         counters.rpcs_in_flight +=
             (self.fast_requests.count_rpcs() + self.inbound_records.count_rpcs()) as u64;
         counters
@@ -222,6 +227,7 @@ impl<E: NodeEnv> Coordination<E> {
     pub(super) fn count_in_flight(&self) -> usize {
         self.requests.len()
             + self.fast_requests.count_requests()
+            + self.direct.len()
             + self.requests.list_unstored_hints().count()
             + self.refused_hints.count_hints()
             + self.departures.count_awaited(self.env.now())
@@ -233,7 +239,9 @@ impl<E: NodeEnv> Coordination<E> {
 
     fn confirm_departures(&mut self) {
         self.departures.confirm(&mut self.lanes, |node| {
-            self.requests.is_awaiting(node) || !self.fast_requests.list_awaiting(node).is_empty()
+            self.requests.is_awaiting(node)
+                || self.direct.is_awaiting(node)
+                || !self.fast_requests.list_awaiting(node).is_empty()
         });
     }
 
@@ -334,6 +342,7 @@ impl<E: NodeEnv> Coordination<E> {
         self.events.push_back(CoordinationEvent::RpcsFailed(node));
         let abandoned = self.forwarders.drop_node(node);
         self.promote_all(self.fast_requests.list_awaiting(node));
+        self.fail_direct_rounds(node);
         let mut failed = self.requests.fail_rpcs(node);
         failed.extend(self.turns.list_holders());
         failed.sort_unstable();
@@ -361,8 +370,12 @@ impl<E: NodeEnv> Coordination<E> {
 
     /// When the timer task must call [`Self::tick_requests`]; `None` if it can end.
     pub(super) fn next_tick(&self) -> Option<Micros> {
-        let ticks =
-            [self.requests.next_tick(), self.fast_requests.next_tick(), self.turns.next_tick()];
+        let ticks = [
+            self.requests.next_tick(),
+            self.fast_requests.next_tick(),
+            self.turns.next_tick(),
+            self.direct.next_tick(),
+        ];
         ticks.into_iter().flatten().min()
     }
 

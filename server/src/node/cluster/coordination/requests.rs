@@ -80,6 +80,8 @@ pub(super) struct RequestInfo {
     pub deadline: Micros,
     /// The leaf of a conditional operation.
     pub leaf: Option<Subpartition>,
+    /// No majority of the key's replicas was reachable at the start.
+    pub can_pass: bool,
 }
 
 struct RunningRequest {

@@ -87,7 +87,7 @@ pub fn build_merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> Call {
 
 #[inline]
 fn is_step(rpc_id: u64) -> bool {
-    matches!(FastId::decode(rpc_id), Some(FastId::Step { .. }))
+    matches!(FastId::decode(rpc_id), Some(FastId::Step { .. } | FastId::Round { .. }))
 }
 
 /// Feed reads and lookaheads scan and a leader queues, so their latency says nothing of a GET.
@@ -208,7 +208,9 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     fn on_step_reply(&mut self, from: NodeId, rpc_id: u64, reply: Reply) {
-        if let Some(id) = self.requests.remove_step(rpc_id, from) {
+        if let Some(id @ FastId::Round { .. }) = FastId::decode(rpc_id) {
+            self.on_round_reply(from, id, Some(&reply));
+        } else if let Some(id) = self.requests.remove_step(rpc_id, from) {
             self.handle_input(id, Input::of_step(from, reply));
         }
     }
@@ -277,6 +279,9 @@ impl<E: NodeEnv> Coordination<E> {
     /// The requests and answers of a data core of this node.
     pub fn on_batch(&mut self, batch: &Arc<DataBatch>) {
         self.start_fast_requests(batch);
+        if !batch.rounds.is_empty() {
+            self.start_direct_rounds(batch);
+        }
         let now = self.env.now();
         for &(rpc_id, answer) in &batch.answers {
             if self.inbound_records.take_answer((rpc_id, answer), &batch.arena, &mut self.lanes) {
@@ -330,6 +335,8 @@ impl<E: NodeEnv> Coordination<E> {
                 key: request.key,
                 deadline: to_micros(deadline.unwrap_or(now)),
                 operation: Arc::unwrap_or_clone(operation),
+                has_lost_attempt: false,
+                highest_ballot: 0,
             };
             return self.start_proposer(request, Some(sender));
         }
@@ -453,6 +460,9 @@ impl<E: NodeEnv> Coordination<E> {
     /// A data core will not respond. Another node's coordinator gets no response either: it has to
     /// treat the request as in doubt.
     pub fn on_response_lost(&mut self, rpc_id: u64) {
+        if let Some(id @ FastId::Round { .. }) = FastId::decode(rpc_id) {
+            return self.on_round_reply(self.me, id, None);
+        }
         if let Some(id) = self.requests.remove_step(rpc_id, self.me) {
             return self.handle_input(id, Input::NodeFailed(self.me));
         }

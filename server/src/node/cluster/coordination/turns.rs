@@ -53,12 +53,6 @@ pub(super) struct Turns {
     stuck: usize,
     /// Since when the limit has been reached without any progress.
     full_since: Option<Micros>,
-    /// The reads that other replicas have forwarded. A write that has had its wait may be in doubt until
-    /// such a read ends, so they get every other turn.
-    inquiries: BTreeSet<u64>,
-    /// Like `granted`, for inquiries and the requests that they wait for.
-    urgent: VecDeque<(Leaf, u64)>,
-    was_urgent: bool,
 }
 
 impl Default for Turns {
@@ -71,9 +65,6 @@ impl Default for Turns {
             running: 0,
             stuck: 0,
             full_since: None,
-            inquiries: BTreeSet::new(),
-            urgent: VecDeque::new(),
-            was_urgent: false,
         }
     }
 }
@@ -88,13 +79,8 @@ impl Turns {
     pub(super) fn join(&mut self, leaf: Leaf, id: u64) {
         let Some(queue) = self.queues.get_mut(&leaf) else {
             self.queues.insert(leaf, Queue { turn: Turn::GrantedTo(id), waiting: VecDeque::new() });
-            return self.grant_turn(leaf, id);
+            return self.granted.push_back((leaf, id));
         };
-        if let Turn::GrantedTo(other) = queue.turn
-            && self.inquiries.contains(&id)
-        {
-            self.urgent.push_back((leaf, other));
-        }
         queue.waiting.push_back(id);
         if matches!(queue.turn, Turn::Gathering { count, .. } if queue.waiting.len() >= count) {
             self.end_gathering(leaf);
@@ -151,20 +137,9 @@ impl Turns {
         let at = lot as usize % queue.waiting.len().clamp(1, LOTTERY_SIZE);
         if let Some(next) = queue.waiting.remove(at) {
             queue.turn = Turn::GrantedTo(next);
-            self.grant_turn(leaf, next);
+            self.granted.push_back((leaf, next));
         } else {
             self.queues.remove(&leaf);
-        }
-    }
-
-    fn grant_turn(&mut self, leaf: Leaf, id: u64) {
-        let is_awaited = || {
-            let behind = self.queues.get(&leaf).into_iter().flat_map(|queue| &queue.waiting);
-            behind.take(MAX_CANDIDATES).any(|other| self.inquiries.contains(other))
-        };
-        match !self.inquiries.is_empty() && (self.inquiries.contains(&id) || is_awaited()) {
-            true => self.urgent.push_back((leaf, id)),
-            false => self.granted.push_back((leaf, id)),
         }
     }
 
@@ -187,7 +162,7 @@ impl Turns {
 
     /// Whether a request has been granted its turn, and has not started.
     pub(super) fn has_granted(&self) -> bool {
-        !self.granted.is_empty() || !self.urgent.is_empty()
+        !self.granted.is_empty()
     }
 
     pub(super) fn find_oldest_waiting(&self, leaf: Leaf) -> Option<u64> {
@@ -221,15 +196,11 @@ impl Turns {
             return None;
         }
         loop {
-            let is_urgent =
-                !self.urgent.is_empty() && (!self.was_urgent || self.granted.is_empty());
-            let line = if is_urgent { &mut self.urgent } else { &mut self.granted };
-            let (leaf, id) = line.pop_front()?;
+            let (leaf, id) = self.granted.pop_front()?;
             let queue = self.queues.get_mut(&leaf).filter(|it| it.turn == Turn::GrantedTo(id));
             if let Some(queue) = queue {
                 queue.turn = Turn::HeldBy(id);
                 self.running += 1;
-                self.was_urgent = is_urgent;
                 return Some(id);
             }
         }
@@ -237,14 +208,6 @@ impl Turns {
 
     pub(super) fn is_advancing(&self, now: Micros) -> bool {
         self.ballots.as_ref().is_some_and(|ballots| ballots.is_advancing(now))
-    }
-
-    pub(super) fn add_inquiry(&mut self, id: u64) {
-        self.inquiries.insert(id);
-    }
-
-    pub(super) fn remove_inquiry(&mut self, id: u64) {
-        self.inquiries.remove(&id);
     }
 }
 
@@ -290,33 +253,6 @@ mod tests {
             std::iter::from_fn(|| turns.pop_granted(|| now)).count()
         });
         assert_eq!(started, [MAX_RUNNING, 1, MAX_RUNNING]);
-    }
-
-    #[test]
-    fn inquiries_get_every_other_turn() {
-        let mut turns = Turns::default();
-        turns.join(to_leaf(1), 1);
-        pop_all(&mut turns);
-        (2..=7).for_each(|id| turns.join(to_leaf(id), id.into()));
-        for (leaf, id) in [(1, 11), (7, 17), (8, 18)] {
-            turns.add_inquiry(id);
-            turns.join(to_leaf(leaf), id);
-        }
-        turns.leave(to_leaf(1), 1, Succession::Oldest, (0, 0));
-        assert_eq!(pop_all(&mut turns), [7, 2, 18, 3, 11, 4, 5, 6]);
-        turns.leave(to_leaf(7), 7, Succession::Oldest, (0, 0));
-        assert_eq!(pop_all(&mut turns), [17]);
-    }
-
-    #[test]
-    fn request_between_the_holder_and_an_inquiry_passes_the_line() {
-        let mut turns = Turns::default();
-        turns.join(to_leaf(1), 1);
-        pop_all(&mut turns);
-        turns.add_inquiry(4);
-        [(2, 2), (1, 3), (1, 4)].into_iter().for_each(|(leaf, id)| turns.join(to_leaf(leaf), id));
-        turns.leave(to_leaf(1), 1, Succession::Oldest, (0, 0));
-        assert_eq!(pop_all(&mut turns), [3, 2]);
     }
 
     #[test]

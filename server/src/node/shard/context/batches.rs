@@ -10,7 +10,7 @@ use coronet_ring::rpc::step::Promise;
 
 use super::Context;
 use crate::node::message::fast_id::FastId;
-use crate::node::message::{BatchedAnswer, DataBatch, FastRequest};
+use crate::node::message::{Arena, BatchedAnswer, DataBatch, DirectRound, FastRequest};
 use crate::node::overload::transit::MIN_COUNTED_BYTES;
 use crate::node::{ControlId, NodeEnv, PendingReply};
 
@@ -44,6 +44,16 @@ impl<E: NodeEnv> Context<E> {
         let request = build(rpc_id, batch);
         batch.requests.push(request);
         rpc_id
+    }
+
+    pub fn send_round(
+        &self,
+        partition: PartitionId,
+        build: impl FnOnce(&mut Arena) -> DirectRound,
+    ) {
+        let batch = &mut *self.open_batch(self.choose_control_core(partition));
+        let round = build(&mut batch.arena);
+        batch.rounds.push(round);
     }
 
     /// Large copies take the general path, which bounds their memory.

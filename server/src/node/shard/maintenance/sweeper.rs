@@ -1,4 +1,5 @@
-//! Has the proposals of failed rounds finished or buried, before that needs all replicas.
+//! Has the proposals of failed rounds finished or buried, before that needs all replicas. Such a round
+//! also ends the doubts of its key.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,12 +12,13 @@ use coronet_ring::rpc::operation::{Operation, Purpose};
 
 use crate::node::message::ConsensusRequest;
 use crate::node::shard::context::{Context, DEFAULT_REQUEST_TIMEOUT};
-use crate::node::shard::store::{RegisterId, Store};
+use crate::node::shard::store::{OpenKeyspace, OverdueDoubt, RegisterId, Store};
 use crate::node::{NodeEnv, to_micros};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Far above the time of a healthy round.
 const MAX_PROPOSAL_AGE: Duration = Duration::from_secs(3);
+const FORMER_DOUBT_TIME: Duration = Duration::from_secs(60);
 
 pub(in crate::node::shard) struct Sweeper<E: NodeEnv> {
     context: Rc<Context<E>>,
@@ -41,7 +43,15 @@ impl<E: NodeEnv> Sweeper<E> {
             && self.context.topology().is_some()
             && !self.context.is_draining()
             && !self.store.keyspaces().is_applying();
-        if !is_ready || self.is_running.replace(true) {
+        if !is_ready {
+            return;
+        }
+        self.store
+            .doubts()
+            .take_overdue(self.context.env().now())
+            .into_iter()
+            .for_each(|it| self.resolve(it));
+        if self.is_running.replace(true) {
             return;
         }
         let sweeper = Rc::clone(self);
@@ -81,15 +91,34 @@ impl<E: NodeEnv> Sweeper<E> {
         {
             return registers.delete(id);
         }
+        self.start_round(&keyspace, leaf, register.key);
+        Ok(())
+    }
+
+    /// A former replica retains its notes until the transfers have certainly fetched them.
+    fn resolve(&self, OverdueDoubt { id, key, age }: OverdueDoubt) {
+        let (keyspaces, leaf) = (self.store.keyspaces(), Subpartition::of_key(id.partition, &key));
+        let keyspace = keyspaces.get(id.keyspace).filter(|_| !id.is_dropped(keyspaces));
+        match keyspace.filter(|it| self.context.is_write_target(leaf, it.replication())) {
+            Some(keyspace) => self.start_round(&keyspace, leaf, key),
+            None if id.is_dropped(keyspaces) || age >= FORMER_DOUBT_TIME => {
+                self.store.registers().forget_doubt(id, &key)
+            }
+            None => {}
+        }
+    }
+
+    fn start_round(&self, keyspace: &OpenKeyspace<E>, leaf: Subpartition, key: Vec<u8>) {
         let operation = Operation { n: keyspace.n, purpose: Purpose::Sweep, write: None };
         self.context.send_consensus_request(ConsensusRequest {
             client: None,
             keyspace: keyspace.id,
             leaf,
-            key: register.key,
+            key,
             deadline: to_micros(self.context.env().now().after(DEFAULT_REQUEST_TIMEOUT)),
             operation,
+            has_lost_attempt: false,
+            highest_ballot: self.store.registers().highest_ballot(),
         });
-        Ok(())
     }
 }

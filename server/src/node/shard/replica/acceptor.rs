@@ -1,5 +1,7 @@
 //! Takes the steps of conditional operations, and hands their registers over to new replicas.
 
+mod hold;
+
 use std::rc::Rc;
 
 use crate::node::overload::transit;
@@ -11,7 +13,9 @@ use coronet_ring::causality::replacement::{Base, Replacement, cut_head};
 use coronet_ring::causality::token_clock::TokenClock;
 use coronet_ring::rpc::operation::LoneRound;
 use coronet_ring::rpc::register::{Ballot, Content, EncodedRegister, Register, RegisterRef};
-use coronet_ring::rpc::step::{EncodedStep, Extent, HandoverRequest, Promise, Step, Wish};
+use coronet_ring::rpc::step::{
+    EncodedStep, Extent, HandoverRequest, Promise, Step, StoreRole, Wish,
+};
 use coronet_ring::rpc::{Durability, ReplicaError, Reply};
 use coronet_ring::{Cycle, KeyspaceId, Subpartition};
 
@@ -19,9 +23,9 @@ use super::write::{
     CopyWriter, IncomingCopy, RegisterWrite, WriteOptions, replace_replica, update_replica,
 };
 use crate::node::message::MAX_RECORD_BYTES;
-use crate::node::shard::engine_key::build_engine_key;
+use crate::node::shard::engine_key::{build_engine_key, to_user_key};
 use crate::node::shard::error::to_replica_error;
-use crate::node::shard::store::{OpenKeyspace, RegisterId, Store};
+use crate::node::shard::store::{OpenKeyspace, RegisterId, RegisterUpdate, Store};
 use crate::node::{ControlId, ControlMessage, CoreId, NodeEnv};
 
 /// A smaller copy is sent faster than its head is cut. Most values in simulations are short.
@@ -47,8 +51,6 @@ pub(super) struct Acceptor<E: NodeEnv> {
     rpc_id: u64,
     topology: u64,
     cycle: Cycle,
-    /// The listings of registers before this request.
-    listings: u64,
 }
 
 impl<E: NodeEnv> Acceptor<E> {
@@ -58,8 +60,7 @@ impl<E: NodeEnv> Acceptor<E> {
         request: StepHeader,
     ) -> Self {
         let StepHeader { rpc_id, leaf, topology, cycle, .. } = request;
-        let listings = store.registers().count_listings();
-        Acceptor { store: Rc::clone(store), keyspace, leaf, rpc_id, topology, cycle, listings }
+        Acceptor { store: Rc::clone(store), keyspace, leaf, rpc_id, topology, cycle }
     }
 
     pub(super) fn take_step(self, step: Step<'_>) {
@@ -78,9 +79,29 @@ impl<E: NodeEnv> Acceptor<E> {
         }
         let id = RegisterId::of_leaf(&self.keyspace, self.leaf);
         let ballot = step.ballot();
+        match step {
+            Step::Propose { register, premise } => return self.hold(id, register, premise),
+            Step::Store { register, object, base, role: role @ StoreRole::Choice } => {
+                return self.store_step((id, register, role), object, base);
+            }
+            // The direct round of this core would end in doubt.
+            _ if store.competition().find_round(id).is_some_and(|own| own < ballot) => {
+                return self.respond(Err(ReplicaError::Busy));
+            }
+            Step::Store { register, object, base, role: role @ StoreRole::Release } => {
+                return self.store_step((id, register, role), object, base);
+            }
+            Step::Prepare { .. } | Step::Store { .. } => {}
+        }
         match (step, self.promise(ballot)) {
             (_, Err(error)) => self.respond(Err(error)),
             (Step::Prepare { key, wish, .. }, Ok(before)) if before < ballot => {
+                store.competition().record_prepare(id, store.context().env().now());
+                if wish.needs_note
+                    && let Err(error) = store.registers().write_note(id, key, ballot)
+                {
+                    return self.respond(Err(error));
+                }
                 let key = build_engine_key(self.leaf.partition, key);
                 if let Some(promise) = self.find_promise(id, &key, wish) {
                     return store.context().send_promise(self.rpc_id, promise);
@@ -94,14 +115,10 @@ impl<E: NodeEnv> Acceptor<E> {
                     }
                 });
             }
-            (Step::Store { register, object, base }, Ok(before)) if can_store(ballot, before) => {
-                match object {
-                    Some(object) => self.commit_object((id, register), object, base),
-                    None => match store.registers().write(id, register) {
-                        Ok(written) => store.queue_response(written, self.rpc_id),
-                        Err(error) => self.respond(Err(error)),
-                    },
-                }
+            (Step::Store { register, object, base, role }, Ok(before))
+                if can_store(ballot, before) =>
+            {
+                self.store_step((id, register, role), object, base);
             }
             _ => self.respond(Ok(Reply::Outbid(store.registers().highest_ballot()))),
         }
@@ -173,7 +190,12 @@ impl<E: NodeEnv> Acceptor<E> {
                 (None, Extent::Same)
             }
         };
-        Some(self.build_promise(register, copy, store.dots().read_token_clock()))
+        Some(self.build_promise(
+            register,
+            copy,
+            store.dots().read_token_clock(),
+            self.has_doubt(key),
+        ))
     }
 
     /// Reads the register first, so that the copy has what the register calls committed. Reads the
@@ -186,7 +208,8 @@ impl<E: NodeEnv> Acceptor<E> {
     ) -> Result<Promise, ReplicaError> {
         let store = &self.store;
         let register = store.registers().read(id).await?;
-        let clock = store.dots().read_token_clock();
+        let (clock, had_doubt) = (store.dots().read_token_clock(), self.has_doubt(key));
+        let changes = store.registers().find_last_change(self.leaf);
         if !store.registers().is_durable(id) {
             store.engine().sync_wal().await.map_err(|error| to_replica_error(&error))?;
         }
@@ -197,7 +220,14 @@ impl<E: NodeEnv> Acceptor<E> {
         }
         let copy = self.read_copy(key, wish).await.map_err(|error| to_replica_error(&error))?;
         self.check_vote()?;
-        Ok(self.build_promise(register, copy, clock))
+        // An extension may have come and gone while the value expired.
+        let can_miss = copy.0.is_none()
+            && (self.has_doubt(key) || store.registers().find_last_change(self.leaf) != changes);
+        Ok(self.build_promise(register, copy, clock, had_doubt || can_miss))
+    }
+
+    fn has_doubt(&self, engine_key: &[u8]) -> bool {
+        self.store.doubts().is_open(self.keyspace.id, to_user_key(engine_key))
     }
 
     async fn read_copy(&self, key: &[u8], wish: Wish) -> coronet_lsm::Result<Shown> {
@@ -216,6 +246,7 @@ impl<E: NodeEnv> Acceptor<E> {
         register: Register,
         (copy, extent): Shown,
         clock: TokenClock,
+        has_doubt: bool,
     ) -> Promise {
         Promise {
             register,
@@ -225,33 +256,55 @@ impl<E: NodeEnv> Acceptor<E> {
             wall_micros: clock.wall_micros,
             stable_point: self.store.garbage().stable_point(),
             is_time_unsteady: clock.is_unsteady,
+            has_doubt,
         }
     }
 
-    fn commit_object(
+    fn store_step(
         self,
-        entry: (RegisterId, RegisterRef<'_>),
-        object: &[u8],
+        (id, register, role): (RegisterId, RegisterRef<'_>, StoreRole),
+        object: Option<&[u8]>,
         base: Option<Base>,
     ) {
-        let (id, register) = entry;
+        let (store, keyspace, ballot) = (&*self.store, &*self.keyspace, register.ballot);
+        if role == StoreRole::Choice
+            && let Err(error) = self.confirm_vote(id, ballot, role)
+        {
+            store.competition().take_round(id, ballot);
+            return self.respond(Err(error));
+        }
+        let update = store.registers().plan_update(id, register, role);
+        let Some(object) = object else {
+            return match store.registers().write(&update) {
+                Ok(written) => store.queue_response(written, self.rpc_id),
+                Err(error) => self.respond(Err(error)),
+            };
+        };
         let engine_key = &build_engine_key(self.leaf.partition, register.key);
-        let (keyspace, durability) = (&*self.keyspace, Durability::Durable);
-        let incoming =
-            IncomingCopy { keyspace, engine_key, object, base, durability, register: Some(&entry) };
+        let incoming = IncomingCopy {
+            keyspace,
+            engine_key,
+            object,
+            base,
+            durability: Durability::Durable,
+            register: Some(&update),
+        };
         if object.len() <= MAX_RECORD_BYTES
             && Promotion::has_fast_path()
-            && !self.has_met_listing()
-            && let Some(written) = incoming.store_in_place(&self.store)
+            && let Some(written) = incoming.store_in_place(store)
         {
-            return self.store.queue_response(written, self.rpc_id);
+            self.end_own_round(id, ballot, role);
+            return store.queue_response(written, self.rpc_id);
         }
         let replacement =
             keyspace.tree.can_have_heads().then(|| Replacement::of_merge(object)).flatten();
-        let (ballot, object, register) =
-            (register.ballot, object.to_vec(), EncodedRegister::from(register));
-        let options =
-            self.build_options(RegisterWrite { id, register: register.clone(), is_answered: true });
+        let (object, register) = (object.to_vec(), EncodedRegister::from(register));
+        let options = self.build_options(RegisterWrite {
+            id,
+            register: register.clone(),
+            role,
+            is_answered: true,
+        });
         let store = Rc::clone(&self.store);
         replace_replica(
             &store,
@@ -259,27 +312,44 @@ impl<E: NodeEnv> Acceptor<E> {
             options,
             replacement,
             move |writer, key, stored| {
-                self.confirm_ballot(ballot)?;
-                if self.has_met_listing() {
-                    return Err(ReplicaError::Outdated);
-                }
+                let confirmed =
+                    self.check_vote().and_then(|()| self.confirm_vote(id, ballot, role));
+                self.end_own_round(id, ballot, role);
+                confirmed?;
                 if stored != Some(&object) {
                     return writer.merge_object(key, stored, object);
                 }
                 // The sync of the register covers the copy, and needs no room on a full disk.
-                self.store.queue_response(
-                    self.store.registers().write(id, register.decode())?,
-                    self.rpc_id,
-                );
+                let registers = self.store.registers();
+                let written =
+                    registers.write(&registers.plan_update(id, register.decode(), role))?;
+                self.store.queue_response(written, self.rpc_id);
                 Ok(object)
             },
         );
     }
 
-    /// A commit that has waited through a listing may rest on the accept of a replica that has lost its
-    /// disk since, and whose rebuild has found no trace of the round here.
-    fn has_met_listing(&self) -> bool {
-        self.store.registers().count_listings() != self.listings
+    fn end_own_round(&self, id: RegisterId, ballot: Ballot, role: StoreRole) {
+        if role == StoreRole::Choice {
+            self.store.competition().take_round(id, ballot);
+        }
+    }
+
+    /// The lock of the key may have taken a while.
+    fn confirm_vote(
+        &self,
+        id: RegisterId,
+        ballot: Ballot,
+        role: StoreRole,
+    ) -> Result<(), ReplicaError> {
+        let is_valid = match role {
+            StoreRole::Release => return Ok(()),
+            StoreRole::Choice => self.store.competition().find_round(id) == Some(ballot),
+            StoreRole::Vote => true,
+        };
+        (is_valid && can_store(ballot, self.promise(ballot)?))
+            .then_some(())
+            .ok_or(ReplicaError::Outdated)
     }
 
     fn build_options(&self, commit: RegisterWrite) -> WriteOptions<E> {
@@ -292,12 +362,6 @@ impl<E: NodeEnv> Acceptor<E> {
             is_reported: false,
             register: Some(Box::new(commit)),
         }
-    }
-
-    /// The lock of the key may have taken a while.
-    fn confirm_ballot(&self, ballot: Ballot) -> Result<(), ReplicaError> {
-        self.check_vote()?;
-        if can_store(ballot, self.promise(ballot)?) { Ok(()) } else { Err(ReplicaError::Outdated) }
     }
 
     /// Takes all steps of a round as the only replica.
@@ -315,7 +379,12 @@ impl<E: NodeEnv> Acceptor<E> {
             };
             let engine_key = build_engine_key(self.leaf.partition, &key).to_vec();
             (register.ballot, register.key) = (round.ballot, key);
-            let commit = RegisterWrite { id, register: register.encode(), is_answered: false };
+            let commit = RegisterWrite {
+                id,
+                register: register.encode(),
+                role: StoreRole::Vote,
+                is_answered: false,
+            };
             let options = self.build_options(commit);
             update_replica(
                 &Rc::clone(&self.store),
@@ -355,7 +424,8 @@ impl<E: NodeEnv> Acceptor<E> {
         writer: &CopyWriter<'_, E>,
         (key, stored): (&[u8], Option<&[u8]>),
     ) -> Result<Vec<u8>, ReplicaError> {
-        self.confirm_ballot(round.ballot)?;
+        self.check_vote()?;
+        self.confirm_vote(id, round.ballot, StoreRole::Vote)?;
         let store = Rc::clone(&self.store);
         if !transit::has_room(store.context().env(), stored, || self.find_proposer()) {
             return Err(ReplicaError::Busy);
@@ -375,7 +445,11 @@ impl<E: NodeEnv> Acceptor<E> {
             Some(object) => writer.merge_object(key, stored, object)?,
             None => {
                 if register != before {
-                    drop(store.registers().write(id, register.encode().decode())?);
+                    drop(store.registers().write(&RegisterUpdate::new(
+                        id,
+                        register.encode().decode(),
+                        StoreRole::Vote,
+                    ))?);
                 }
                 stored.unwrap_or_default().to_vec()
             }

@@ -25,9 +25,9 @@ use crate::node::{ControlMessage, NodeEnv, PartitionHint, ShardRequest};
 const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 impl<E: NodeEnv> Replica<E> {
-    /// Executes a request whose sender relies on the response, unless the sender is fenced or this
-    /// node is a fallback replica without room for the hint.
-    pub fn admit_replica_request(self: &Rc<Self>, request: ShardRequest) {
+    /// Executes a request, unless its sender is fenced or this node is a fallback replica
+    /// without room for the hint.
+    pub(super) fn admit_call(self: &Rc<Self>, request: ShardRequest) {
         let kind = request.request.kind();
         let (request, mut call) = match CallHeader::split(request) {
             (request, Call::Step(step)) => {

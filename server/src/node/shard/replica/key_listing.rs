@@ -1,5 +1,6 @@
 //! Answers the coordinator of a listing: summaries of the keys with a prefix, deleted ones included.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ pub(super) struct KeyListing<E: NodeEnv> {
     room: ChunkRoom,
     /// Exclusive end of the partitions that the last scan has shown to be empty.
     empty_until: u16,
+    /// The partitions that had doubts when the listing began. It has waited only for those of its first.
+    doubted: BTreeSet<PartitionId>,
 }
 
 impl<E: NodeEnv> KeyListing<E> {
@@ -46,6 +49,7 @@ impl<E: NodeEnv> KeyListing<E> {
     ) -> Self {
         KeyListing {
             store: Rc::clone(store),
+            doubted: BTreeSet::from_iter(store.doubts().list_partitions(keyspace.id)),
             keyspace,
             request,
             prefix,
@@ -107,6 +111,7 @@ impl<E: NodeEnv> KeyListing<E> {
         let replication = self.keyspace.replication();
         let sets = self.store.context().replica_sets();
         let is_admitted = !self.store.is_incomplete(partition, &self.keyspace)
+            && !self.doubted.contains(&partition)
             && fence_request(&sets, &self.request, CallKind::List, None, replication).is_ok();
         (is_admitted || seeded(Bug::LookaheadNotAdmitted))
             && sets

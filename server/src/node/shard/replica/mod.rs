@@ -19,6 +19,7 @@ mod header;
 mod inventory;
 mod key_listing;
 mod leaf_listing;
+mod parking;
 mod read;
 mod records;
 mod relay;
@@ -47,6 +48,7 @@ use header::CallHeader;
 use inventory::Inventories;
 use key_listing::KeyListing;
 use leaf_listing::LeafListing;
+use parking::Parked;
 use read::CopyRead;
 use relay::RelayRequests;
 use sums::SumsHandler;
@@ -59,6 +61,7 @@ pub(super) struct Replica<E: NodeEnv> {
     inventories: Rc<Inventories<E>>,
     relay: Rc<RelayRequests<E>>,
     compactions: Compactions,
+    parked: RefCell<Vec<Parked>>,
     next_overflow_log: Cell<Nanos>,
     /// Reused, so that a record does not allocate.
     engine_key: RefCell<Vec<u8>>,
@@ -73,6 +76,7 @@ impl<E: NodeEnv> Replica<E> {
             inventories: Rc::new(Inventories::new(store)),
             relay: Rc::new(RelayRequests::new(context, store)),
             compactions: Compactions::default(),
+            parked: RefCell::default(),
             next_overflow_log: Cell::default(),
             engine_key: RefCell::default(),
         }
@@ -214,8 +218,8 @@ impl<E: NodeEnv> Replica<E> {
                 }
                 self.context.send_reply(rpc_id, self.compactions.report(&keyspace));
             }
-            // The admission stores a partition hint, and the next two need coordinators.
-            Call::HintPartition { .. } | Call::Forward(_) | Call::Unknown => {
+            // The admission stores a partition hint and unwraps a passing call. A forward needs a proposer.
+            Call::HintPartition { .. } | Call::Passing(_) | Call::Forward(_) | Call::Unknown => {
                 self.context.refuse_rpc(rpc_id, ReplicaError::Invalid);
             }
         }
@@ -224,7 +228,8 @@ impl<E: NodeEnv> Replica<E> {
     /// A write was committed, or failed, or timed out. After a failure it may or may not survive,
     /// so the coordinator gets no response and times out.
     #[inline(always)]
-    pub fn complete_replica_write(&self, write: &ReplicaWrite, committed: bool) {
+    pub fn complete_replica_write(self: &Rc<Self>, write: &ReplicaWrite, committed: bool) {
+        self.follow_doubts();
         let rpc_id = write.rpc_id;
         if let Some(location) = &write.hint {
             self.store.hints().mark_location(**location);

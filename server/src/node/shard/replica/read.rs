@@ -9,12 +9,14 @@ use coronet_peer::record::Answer;
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::collection::collected::CollectedDots;
+use coronet_ring::consensus::ABSENT_HEAD;
 use coronet_ring::rpc::Reply;
 use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::{Cycle, PartitionId};
 
 use super::Replica;
 use super::header::CallHeader;
+use crate::node::shard::engine_key::to_user_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::OpenKeyspace;
 use crate::node::{ControlId, NodeEnv};
@@ -29,9 +31,11 @@ pub(super) struct CopyRead {
 }
 
 impl CopyRead {
+    /// `is_sure`: no extension can bring an absent key back.
     #[inline]
-    fn choose_answer(self, stored: Option<&[u8]>) -> Answer<'_> {
+    fn choose_answer(self, stored: Option<&[u8]>, is_sure: impl FnOnce() -> bool) -> Answer<'_> {
         match (stored, self.head) {
+            (None, Some(ABSENT_HEAD)) if is_sure() => Answer::Digest(ABSENT_HEAD),
             (Some(_), Some(head))
                 if hash_head(stored) == head || seeded(Bug::HeadAlwaysMatches) =>
             {
@@ -100,7 +104,8 @@ impl<E: NodeEnv> Replica<E> {
             || self.context.config().control_layout().address_of(ControlId::of_rpc(rpc_id));
         let cached = keyspace.tree.get_cached(key, |stored| {
             let has_room = transit::has_room(self.context.env(), stored, find_control);
-            has_room.then(|| self.context.send_answer(rpc_id, read.choose_answer(stored)))
+            let is_sure = || self.store.doubts().find(keyspace.id, to_user_key(key)).is_none();
+            has_room.then(|| self.context.send_answer(rpc_id, read.choose_answer(stored, is_sure)))
         });
         match cached {
             Ok(CachedRead::Done(Some(()))) => {}
@@ -117,7 +122,7 @@ impl<E: NodeEnv> Replica<E> {
                     match replica.store.read_for_core(&tree, &key, control).await {
                         Ok(stored) => replica
                             .context
-                            .send_answer(rpc_id, read.choose_answer(stored.as_deref())),
+                            .send_answer(rpc_id, read.choose_answer(stored.as_deref(), || false)),
                         Err(error) => replica.context.refuse_rpc(rpc_id, to_replica_error(&error)),
                     }
                 });

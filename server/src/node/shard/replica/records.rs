@@ -17,7 +17,7 @@ use super::acceptor::StepHeader;
 use super::read::CopyRead;
 use super::write::{IncomingCopy, WriteOptions, start_merge};
 use crate::node::message::{Arena, ControlBatch, InboundRecord};
-use crate::node::shard::engine_key::{to_leaf, write_engine_key};
+use crate::node::shard::engine_key::{to_leaf, to_partition, write_engine_key};
 use crate::node::shard::store::OpenKeyspace;
 use crate::node::{NodeEnv, ShardRequest};
 
@@ -53,8 +53,14 @@ impl<E: NodeEnv> Replica<E> {
                 && self.store.check_cycle(record.cycle).is_ok()
                 && !self.context.is_draining()
                 && !Promotion::is_forced(|| self.context.env().random());
-            if !is_current || self.execute_record(inbound.rpc_id, &record, key).is_none() {
-                self.admit_replica_request(ShardRequest {
+            let is_doubted = !matches!(record.action, RecordAction::Step(_))
+                && self.store.doubts().find(record.keyspace, record.key).is_some()
+                && !seeded(Bug::RequestPassesDoubt);
+            if !is_current
+                || is_doubted
+                || self.execute_record(inbound.rpc_id, &record, key).is_none()
+            {
+                let request = ShardRequest {
                     rpc_id: inbound.rpc_id,
                     keyspace: record.keyspace,
                     partition: record.partition,
@@ -63,7 +69,8 @@ impl<E: NodeEnv> Replica<E> {
                     topology: record.topology,
                     cycle: record.cycle,
                     request: record.action.to_call(),
-                });
+                };
+                self.admit_or_park(request, record.head.filter(|_| is_current));
             }
         }
         self.engine_key.replace(buffer);
@@ -101,14 +108,13 @@ impl<E: NodeEnv> Replica<E> {
 
     /// `None` if nothing was answered.
     #[inline(always)]
-    fn execute_read(
+    pub(super) fn execute_read(
         self: &Rc<Self>,
         read: CopyRead,
-        record: &Record<'_>,
         keyspace: &Rc<OpenKeyspace<E>>,
         engine_key: &[u8],
     ) -> Option<()> {
-        let is_complete = !self.store.incomplete().contains(record.partition)
+        let is_complete = !self.store.incomplete().contains(to_partition(engine_key))
             || seeded(Bug::IncompleteReplicaCompares);
         // No fallback is asked about a head.
         let is_replica = read.head.is_some()
@@ -152,11 +158,11 @@ impl<E: NodeEnv> Replica<E> {
                 Some(())
             }
             RecordAction::Read { max_inline_bytes } => {
-                self.execute_read(read(max_inline_bytes), record, keyspace, engine_key)
+                self.execute_read(read(max_inline_bytes), keyspace, engine_key)
             }
             RecordAction::MonotonicRead { is_whole } => {
                 let read = read(if is_whole { u32::MAX } else { MAX_MONOTONIC_INLINE_BYTES });
-                self.execute_read(read, record, keyspace, engine_key)
+                self.execute_read(read, keyspace, engine_key)
             }
             RecordAction::Step(step) => {
                 self.execute_step(rpc_id, record, step);

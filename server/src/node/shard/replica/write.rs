@@ -16,6 +16,7 @@ use coronet_ring::causality::merge::merge_decoded;
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::second_step::is_overtaken;
 use coronet_ring::rpc::register::EncodedRegister;
+use coronet_ring::rpc::step::StoreRole;
 use coronet_ring::rpc::{ClientWrite, Durability, Preface, ReplicaError, Reply};
 use coronet_ring::{Cycle, Dot, MergeOutcome, NodeId, ObjectRef, key_hash};
 
@@ -46,6 +47,7 @@ pub(super) struct WriteOptions<E: NodeEnv> {
 pub(super) struct RegisterWrite {
     pub id: RegisterId,
     pub register: EncodedRegister,
+    pub role: StoreRole,
     /// Otherwise the caller responds, once it has synced the WAL.
     pub is_answered: bool,
 }
@@ -192,7 +194,8 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
     ) -> Result<(), ReplicaError> {
         let WriteOptions { rpc_id, ref keyspace, hint_for, durability, .. } = *self.options;
         let commit = self.options.register.as_deref();
-        let register = commit.map(|it| (it.id, it.register.decode()));
+        let register = commit
+            .map(|it| self.store.registers().plan_update(it.id, it.register.decode(), it.role));
         let options = BatchOptions { logging, hint_for, durability, register: register.as_ref() };
         let written = self.store.write_object(keyspace, write, options);
         let written = written.map_err(|error| to_replica_error(&error))?;

@@ -3,7 +3,8 @@
 //! [`Requests`] admits a request and selects its handler (`dispatch`): `read`, `write`, `multi`,
 //! `list`, `watch`, `checkpoint_files` or `trace`. For a request on one key, the pure functions of
 //! `plan` choose the way; a write is a `key_write` on all of them. The `router` passes on what this
-//! core cannot finish: to the core that owns the key, to a coordinator or to a proposer. What comes
+//! core cannot finish: to the core that owns the key, to a coordinator or to a proposer, unless
+//! an ordered write can be `direct`. What comes
 //! back becomes a completion in `outcome` and `verdict`, and `replies` gives that to its waiter.
 //!
 //! Large writes and reads wait in a `key_queue`, where those of one key are combined.
@@ -12,6 +13,7 @@
 //! write whose commit fails or takes too long is reported "in doubt", never "failed".
 
 mod checkpoint_files;
+mod direct;
 mod dispatch;
 mod key_queue;
 mod key_write;

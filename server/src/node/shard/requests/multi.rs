@@ -194,7 +194,7 @@ impl<E: NodeEnv> MultiGets<E> {
         self.connections.batches().wait_for_batch(self.context.env(), id).await
     }
 
-    fn start_proposers(&self, keyspace: &OpenKeyspace<E>, reads: KeyReads) {
+    fn start_proposers(&self, keyspace: &Rc<OpenKeyspace<E>>, reads: KeyReads) {
         for (index, key) in &reads.keys {
             let partition = self.context.partition_map().partition_of(key);
             let key = HashedKey { key, hash: 0, leaf: Subpartition::of_key(partition, key) };
@@ -226,7 +226,7 @@ impl<E: NodeEnv> MultiGets<E> {
             let partition = self.context.partition_map().partition_of_hash(hash);
             let leaf = Subpartition::of_hash(partition, hash);
             let replicas = self.context.replicas(leaf, keyspace.replication());
-            let role = self.router.find_role(&keyspace, leaf, &replicas);
+            let role = self.router.find_role(&keyspace, (leaf, &key), &replicas);
             let way = plan_read(request, reply_to.address().route.order, &replicas, role);
             let hashed = HashedKey { key: &key, hash, leaf };
             let own_copy = match way {

@@ -13,12 +13,13 @@ use super::verdict::{describe_failure, interpret_verdict};
 use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::message::{
-    ClientReply, FastOperation, FastRequest, ReplyDetail, Sequel, Ticket, Waiter,
+    ClientReply, DirectRound, FastOperation, FastRequest, ReplyDetail, RoundNews, Sequel, Ticket,
+    Waiter,
 };
 use crate::node::request::Order;
 use crate::node::shard::completion::{Completion, FoundObject, Success};
 use crate::node::shard::error::RequestError;
-use crate::node::shard::store::ClientAck;
+use crate::node::shard::store::{ClientAck, LoneVerdict};
 
 impl<E: NodeEnv> Requests<E> {
     pub fn on_outcome(&self, client: &ClientReply, outcome: RequestOutcome) {
@@ -102,6 +103,30 @@ impl<E: NodeEnv> Requests<E> {
                     }
                 }
             });
+        }
+    }
+
+    pub fn on_round_news(&self, round: &DirectRound, news: RoundNews) {
+        match (news, &round.request.client) {
+            (RoundNews::Decided(acks), Some(client)) => {
+                self.on_outcome(
+                    client,
+                    RequestOutcome::Decided { verdict: Box::new(round.verdict.clone()), acks },
+                );
+            }
+            (RoundNews::Decided(_), None) => {}
+            (RoundNews::Outbid(ballot), _) => self.store.registers().observe_ballot(ballot),
+            (RoundNews::Abandoned { is_in_doubt }, _) => {
+                self.router.direct().resume_write(round, is_in_doubt)
+            }
+        }
+    }
+
+    pub fn complete_lone_round(&self, verdict: LoneVerdict, is_durable: bool) {
+        let (client, outcome) = verdict.into_outcome(is_durable);
+        match client.address().core == self.context.me() {
+            true => self.on_outcome(&client, outcome),
+            false => self.router.direct().send_outcome((client, outcome)),
         }
     }
 

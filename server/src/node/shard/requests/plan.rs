@@ -35,6 +35,8 @@ pub(super) enum Role {
     Replica,
     /// A replica that may have lost the key.
     IncompleteReplica,
+    /// A replica whose copy may lack an ordered write. Only a request for a single copy passes it.
+    DoubtingReplica,
     Outsider,
 }
 
@@ -114,7 +116,7 @@ pub(super) fn plan_read(get: &GetRequest, order: Order, set: &ReplicaSet, role: 
     if order == Order::Requested {
         return ReadWay::Round;
     }
-    if role != Role::Replica {
+    if matches!(role, Role::IncompleteReplica | Role::Outsider) {
         return ReadWay::Coordinator;
     }
     let nodes = &set.replicas;
@@ -123,6 +125,7 @@ pub(super) fn plan_read(get: &GetRequest, order: Order, set: &ReplicaSet, role: 
     let is_enough = get.quorum.count_awaited(nodes.len(), nodes.len()) == Some(1) && is_complete;
     match is_enough && (!get.monotonic || has_single_copy(set)) {
         true => ReadWay::OwnCopy,
+        false if role == Role::DoubtingReplica => ReadWay::Coordinator,
         false => ReadWay::Confirmation,
     }
 }
@@ -196,13 +199,20 @@ pub(super) fn choose_issuing(options: &PutOptions, replicas: &Replicas<'_>) -> I
         _ if has_single_copy(replicas.set) => Issuing::OnlyCopy,
         // Once this core has applied a write, an overloaded control core could no longer refuse it.
         Role::Replica if !replicas.is_overloaded => Issuing::FirstCopy,
-        Role::Replica | Role::IncompleteReplica => Issuing::Elsewhere,
+        Role::DoubtingReplica if !replicas.is_overloaded && awaits_one(options, replicas.set) => {
+            Issuing::FirstCopy
+        }
+        Role::Replica | Role::IncompleteReplica | Role::DoubtingReplica => Issuing::Elsewhere,
     }
 }
 
 #[inline(always)]
 fn has_single_copy(set: &ReplicaSet) -> bool {
     set.replicas.len() == 1 && set.moving.is_empty()
+}
+
+fn awaits_one(options: &PutOptions, set: &ReplicaSet) -> bool {
+    options.quorum.count_awaited(set.replicas.len(), set.replicas.len()) == Some(1)
 }
 
 fn count_majority(set: &ReplicaSet) -> usize {

@@ -1,6 +1,6 @@
 //! GET. A value in memory goes from the engine's bytes to the reply without an intermediate copy.
 //!
-//! Equal copies of a majority answer an ordered read, if they pass [`can_answer_read`]. Otherwise it is
+//! Equal copies of a majority answer an ordered read, if they have no doubt. Otherwise it is
 //! a round. The only replica of a key instead looks for an extension that waits for its commit.
 
 mod shared;
@@ -13,7 +13,7 @@ use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::Status;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::object::hash_head;
-use coronet_ring::consensus::can_answer_read;
+use coronet_ring::consensus::find_head_to_confirm;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::quorum::{QuorumMode, QuorumSize, ReplicaSet};
 use futures_util::future::{Either, select};
@@ -121,7 +121,7 @@ impl<E: NodeEnv> Reads<E> {
         if reply.to.route.is_linearizable() {
             (get.quorum, get.mode, get.monotonic) = (QuorumSize::Quorum, QuorumMode::Strict, true);
         }
-        let role = self.router.find_role(keyspace, key.leaf, &replicas);
+        let role = self.router.find_role(keyspace, (key.leaf, key.key), &replicas);
         match plan_read(&get, reply.to.route.order, &replicas, role) {
             ReadWay::OwnCopy => return self.read_own_copy(routed, reply, (get, &replicas), out),
             ReadWay::Round if request.header.consistency.racks > 1 => return Err(refuse_racks()),
@@ -286,11 +286,10 @@ impl<E: NodeEnv> Reads<E> {
         };
         let is_ordered = target.reply.to.route.is_linearizable();
         let tested_at = is_ordered.then(|| self.store.engine().wall_micros() / 1000);
-        if is_large || tested_at.is_some_and(|now| !can_answer_read(copy, now)) {
-            return false;
-        }
+        let head =
+            tested_at.map_or_else(|| Some(hash_head(copy)), |now| find_head_to_confirm(copy, now));
+        let Some(head) = head.filter(|_| !is_large) else { return false };
         self.router.start_fast_request(target, |batch| {
-            let head = hash_head(copy);
             let selection = excerpt.is_some().then(|| batch.arena.push(selection));
             let copy = excerpt.as_deref().or(copy);
             batch.transit_bytes += transit::count_value(copy);
@@ -372,7 +371,10 @@ impl<E: NodeEnv> Reads<E> {
                 return self.reply_from_disk(&client, Ok(stored), started);
             }
             let target = KeyTarget { keyspace: &keyspace, key, reply, conflicts: client.conflicts };
-            if fences == read_fences()
+            // An extension may have come and gone during the read.
+            let can_confirm = stored.is_some() || !reply.to.route.is_linearizable();
+            if can_confirm
+                && fences == read_fences()
                 && self.try_fast_path(&target, &request, client.selection(), stored.as_deref())
             {
                 return;

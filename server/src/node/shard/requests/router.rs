@@ -4,10 +4,12 @@ use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
+use coronet_probe::{Bug, seeded};
 use coronet_ring::quorum::ReplicaSet;
 use coronet_ring::rpc::operation::{self, Purpose};
 use coronet_ring::{Conflicts, Micros, PartitionId, Subpartition};
 
+use super::direct::DirectRounds;
 use super::plan::{Replicas, Role};
 use crate::node::counters::count;
 use crate::node::message::{
@@ -77,6 +79,7 @@ pub(super) struct Router<E: NodeEnv> {
     context: Rc<Context<E>>,
     store: Rc<Store<E>>,
     connections: Rc<Connections<E>>,
+    direct: Rc<DirectRounds<E>>,
 }
 
 impl<E: NodeEnv> Router<E> {
@@ -89,7 +92,12 @@ impl<E: NodeEnv> Router<E> {
             context: Rc::clone(context),
             store: Rc::clone(store),
             connections: Rc::clone(connections),
+            direct: Rc::new(DirectRounds::new(context, store)),
         }
+    }
+
+    pub(super) fn direct(&self) -> &DirectRounds<E> {
+        &self.direct
     }
 
     /// Refuses a request whose deadline has passed, or that this node must not serve.
@@ -118,13 +126,17 @@ impl<E: NodeEnv> Router<E> {
     pub(super) fn find_role(
         &self,
         keyspace: &OpenKeyspace<E>,
-        leaf: Subpartition,
+        (leaf, key): (Subpartition, &[u8]),
         set: &ReplicaSet,
     ) -> Role {
         if !self.context.replica_sets().contains_me(set) {
             Role::Outsider
         } else if self.store.is_incomplete(leaf.partition, keyspace) {
             Role::IncompleteReplica
+        } else if self.store.doubts().find(keyspace.id, key).is_some()
+            && !seeded(Bug::RequestPassesDoubt)
+        {
+            Role::DoubtingReplica
         } else {
             Role::Replica
         }
@@ -138,7 +150,7 @@ impl<E: NodeEnv> Router<E> {
         set: &'a ReplicaSet,
         now: Nanos,
     ) -> Replicas<'a> {
-        let role = self.find_role(keyspace, key.leaf, set);
+        let role = self.find_role(keyspace, (key.leaf, key.key), set);
         let (sets, contention) = (self.context.replica_sets(), self.context.contention());
         Replicas {
             set,
@@ -221,7 +233,7 @@ impl<E: NodeEnv> Router<E> {
     pub(super) fn start_proposer(
         &self,
         client: ClientReply,
-        (keyspace, key): (&OpenKeyspace<E>, HashedKey<'_>),
+        (keyspace, key): (&Rc<OpenKeyspace<E>>, HashedKey<'_>),
         write: Option<operation::Write>,
         deadline: Micros,
     ) {
@@ -230,14 +242,21 @@ impl<E: NodeEnv> Router<E> {
         }
         let is_look = write.is_none() && client.reply.to.route.order != Order::Requested;
         let purpose = if is_look { Purpose::Look } else { Purpose::Decision };
-        self.context.send_consensus_request(ConsensusRequest {
+        let is_write = write.is_some();
+        let request = ConsensusRequest {
             client: Some(Box::new(client)),
             keyspace: keyspace.id,
             leaf: key.leaf,
             key: key.key.to_vec(),
             deadline,
             operation: operation::Operation { n: keyspace.n, purpose, write },
-        });
+            has_lost_attempt: false,
+            highest_ballot: 0,
+        };
+        match is_write {
+            true => self.direct.start_write(request, keyspace, self.context.env().now()),
+            false => self.direct.start_proposer(request),
+        }
     }
 
     /// Like [`Self::start_coordinator`], on the fast path. Returns the RPC id of the own copy.

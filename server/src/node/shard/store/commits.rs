@@ -13,9 +13,10 @@ use std::task::{Poll, Waker};
 use coronet_lsm::env::Nanos;
 use coronet_lsm::{Commit, Result, Seq};
 use coronet_ring::Hlc;
+use coronet_ring::rpc::operation::Verdict;
 
 use super::hints::HintLocation;
-use crate::node::PendingReply;
+use crate::node::{ClientReply, PendingReply};
 
 struct PendingCommit<T, C> {
     commit: C,
@@ -46,8 +47,16 @@ pub(in crate::node::shard) enum CommitWaiter {
     Client(Box<ClientAck>),
     /// The control core, for a write with several replicas.
     Replica(ReplicaWrite),
+    Verdict(LoneVerdict),
     /// A replica request that has timed out: its hint becomes visible at the commit.
     Hint(Box<HintLocation>),
+}
+
+/// The result of an ordered write on the only replica.
+#[derive(Debug)]
+pub(in crate::node::shard) struct LoneVerdict {
+    pub client: Box<ClientReply>,
+    pub verdict: Box<Verdict>,
 }
 
 /// A reply to a write, to be sent at its commit.

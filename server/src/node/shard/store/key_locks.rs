@@ -6,6 +6,9 @@
 //! [`ingestion`](super::ingestion) locks its keys, too. So does an update of a large typed value,
 //! which can take milliseconds: the core serves other requests between two of those.
 //!
+//! The vote by which this replica chooses an object locks the key until it is synced. Otherwise a plain
+//! write could pass on an object that a crash leaves unchosen.
+//!
 //! An update that comes with a [`Replacement`] may get the head of a large object in its place.
 
 use std::cell::{Cell, RefCell};
@@ -23,6 +26,7 @@ use super::keyspaces::OpenKeyspace;
 use super::reader::TreeReader;
 use crate::node::NodeEnv;
 use crate::node::map::{Map, new_map};
+use crate::node::shard::engine_key::to_user_key;
 use crate::node::task_pool::{Job, TaskPool};
 
 const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -79,7 +83,7 @@ struct LockedKey<E: NodeEnv> {
 impl<E: NodeEnv> Job for LockedKey<E> {
     async fn run(self) {
         let LockedKey { store, tree, lock_key, replacement } = self;
-        let mut known = match replacement {
+        let mut known = match replacement.filter(|_| !store.is_choosing(lock_key.0, &lock_key.1)) {
             Some(replacement) => store.replace_by_head(&tree, &lock_key, &replacement).await,
             None => None,
         };
@@ -93,7 +97,11 @@ impl<E: NodeEnv> Job for LockedKey<E> {
                     store.context.env().coop().await;
                 }
             }
-            store.run_updates(&lock_key, read);
+            let synced = match store.is_choosing(lock_key.0, &lock_key.1) {
+                true => store.engine.sync_wal().await,
+                false => Ok(()),
+            };
+            store.run_updates(&lock_key, synced.and(read));
             if store.key_locks.try_unlock(&lock_key) {
                 break;
             }
@@ -191,6 +199,19 @@ impl<E: NodeEnv> Store<E> {
     pub fn is_key_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
         self.key_locks.is_locked(keyspace, key)
             || (!self.ingestions.is_empty() && self.ingestions.find_owner(keyspace, key).is_some())
+            || self.is_choosing(keyspace, key)
+    }
+
+    #[inline(always)]
+    fn is_choosing(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
+        self.doubts().has_any() && self.has_unsynced_choice(keyspace, key)
+    }
+
+    #[inline(never)]
+    fn has_unsynced_choice(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
+        self.doubts()
+            .find_choice(keyspace, to_user_key(key))
+            .is_some_and(|seq| !self.engine.is_durable(seq))
     }
 
     /// The newest update in the queue of a key.
@@ -277,7 +298,7 @@ impl<E: NodeEnv> Store<E> {
             let stored = read.as_ref().map(Option::as_deref);
             let is_slow = stored.is_ok_and(|it| it.is_some_and(is_slow_to_update));
             let written = update(self, &lock_key.1, stored);
-            if is_slow {
+            if is_slow || (written.is_some() && self.is_choosing(lock_key.0, &lock_key.1)) {
                 return;
             }
             if let (Ok(stored), Some(object)) = (&mut read, written) {

@@ -12,8 +12,10 @@
 
 mod client_data;
 mod commits;
+mod competition;
 mod disk_watch;
 mod dots;
+mod doubts;
 mod expiring;
 mod feed;
 mod formats;
@@ -38,8 +40,9 @@ mod sums;
 
 mod write;
 
-pub(super) use commits::{ClientAck, CommitWaiter, ReplicaWrite};
+pub(super) use commits::{ClientAck, CommitWaiter, LoneVerdict, ReplicaWrite};
 pub(super) use dots::{KeyIssuer, NotApplied, WornKey, build_delta, is_worn};
+pub(super) use doubts::{Awaited, Doubts, OverdueDoubt};
 pub(super) use feed::{FeedLogs, Logging, decode_entry_key, encode_entry_key};
 pub(super) use garbage::{Candidate, FORGOTTEN_CYCLE, ForgottenRecords, build_cycle_range};
 pub(super) use hints::{HintLocation, decode_hint, encode_hint_key};
@@ -51,7 +54,7 @@ pub(super) use reader::{
     ENTRIES_PER_YIELD, EngineReader, TreeReader, build_listing_options, build_scan_options,
     to_leaf_mask,
 };
-pub(super) use registers::RegisterId;
+pub(super) use registers::{RegisterId, RegisterUpdate};
 pub(super) use revisions::has_stored_value;
 pub(super) use sums::{ObjectWrite, TallyRef, weigh_object};
 pub(super) use write::{BatchOptions, UncommittedWrite};
@@ -68,6 +71,7 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::region::message::KeyPage;
 use coronet_ring::rpc::ReplicaError;
 use coronet_ring::{CoreId, Cycle, Hlc, KeyspaceId, PartitionId, SiblingRef, Subpartition};
+use futures_util::future::join;
 
 use crate::node::NodeEnv;
 use crate::node::message::ClusterTime;
@@ -76,6 +80,7 @@ use crate::node::overload::transit::WaitingReads;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::to_partition;
 use commits::CommitQueue;
+use competition::Competition;
 use disk_watch::DiskWatch;
 use dots::{Actors, CONFIRMATION_TIMEOUT, Dots};
 use expiring::ExpiringKeyspaces;
@@ -164,7 +169,7 @@ impl<E: NodeEnv> Store<E> {
             key_locks: KeyLocks::new(),
             ingestions: Ingestions::new(),
             journal: Journal::default(),
-            registers: Registers::new(context, &engine),
+            registers: Registers::open(context, &engine).await,
             leftovers: Leftovers::default(),
             quarantine: Quarantine::new(
                 context,
@@ -214,6 +219,7 @@ impl<E: NodeEnv> Store<E> {
     ) {
         self.upkeep.tick(self, now);
         self.keyspaces.tick();
+        self.competition().tick(now);
         self.wal_watch.observe(self.engine.find_running_wal_io(), now);
         self.probe_watch.observe(self.context.env().find_running_disk_probe(), now);
         for line in self.engine.take_incidents() {
@@ -270,6 +276,25 @@ impl<E: NodeEnv> Store<E> {
 
     pub fn registers(&self) -> &Registers<E> {
         &self.registers
+    }
+
+    #[inline(always)]
+    pub fn doubts(&self) -> &Doubts {
+        self.registers.doubts()
+    }
+
+    pub fn competition(&self) -> &Competition {
+        self.registers.competition()
+    }
+
+    /// Reads what a direct round compares into the cache. After a failure, that finds it missing.
+    pub async fn load_for_round(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        id: RegisterId,
+        engine_key: &[u8],
+    ) {
+        let _ = join(self.registers.load(id), keyspace.tree.load(engine_key)).await;
     }
 
     pub fn hints(&self) -> &HintStore<E> {

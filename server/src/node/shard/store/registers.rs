@@ -1,13 +1,12 @@
 //! The registers and promises of conditional operations (`coronet_ring::consensus`).
 //!
 //! Their tree is created by the first round. A key is partition u16, keyspace u32, its generation
-//! u64 and leaf u8, big endian. The first sum of a partition is its *ceiling*.
+//! u64 and leaf u8, big endian. The key of a *note* goes on with the hash of its user key. The first sum of a partition is its *ceiling*.
 //!
 //! Invariant: no promise leaves this core before a ceiling above it is durable. A restart promises
-//! the ceilings.
+//! the ceilings. Each open [doubt](super::doubts) has a held register or a note, so it outlasts a restart.
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,15 +18,18 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::Promises;
 use coronet_ring::leaves::LEAVES;
 use coronet_ring::rpc::ReplicaError;
-use coronet_ring::rpc::register::{Ballot, Register, RegisterRef};
-use coronet_ring::rpc::step::RegisterPage;
+use coronet_ring::rpc::register::{Ballot, Content, Register, RegisterRef};
+use coronet_ring::rpc::step::{RegisterPage, StoreRole};
 use coronet_ring::{KeyspaceId, ObjectRef, PartitionId, Subpartition};
 use futures_util::lock::Mutex;
 use smallvec::SmallVec;
 
+use super::competition::Competition;
+use super::doubts::{DoubtChange, Doubts, name_key};
 use super::keyspaces::{Keyspaces, OpenKeyspace};
 use super::write::UncommittedWrite;
 use crate::node::NodeEnv;
+use crate::node::map::{Map, new_map};
 use crate::node::message::MAX_RECORD_BYTES;
 use crate::node::shard::context::Context;
 use crate::node::shard::error::to_replica_error;
@@ -50,7 +52,7 @@ fn decode(stored: Option<&[u8]>) -> Result<Register> {
     stored.map_or_else(|| Some(Register::default()), Register::decode).ok_or(ReplicaError::Corrupt)
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(in crate::node::shard) struct RegisterId {
     pub partition: PartitionId,
     pub keyspace: KeyspaceId,
@@ -73,9 +75,12 @@ impl RegisterId {
             || keyspaces.get(self.keyspace).is_some_and(|it| it.generation > self.generation)
     }
 
-    pub(super) fn stage_register(self, batch: &mut WriteBatch, register: RegisterRef<'_>) {
-        batch.in_keyspace(REGISTERS);
-        batch.put(&self.encode(), register.as_bytes());
+    pub(super) fn to_slot(self) -> usize {
+        to_change_slot(self.partition, self.leaf)
+    }
+
+    fn encode_note(self, name: u64) -> SmallVec<u8, 23> {
+        self.encode().into_iter().chain(name.to_be_bytes()).collect()
     }
 
     fn encode(self) -> [u8; 15] {
@@ -97,6 +102,49 @@ impl RegisterId {
     }
 }
 
+/// A step that changes a register.
+#[derive(Clone, Copy)]
+pub(in crate::node::shard) struct RegisterUpdate<'a> {
+    pub id: RegisterId,
+    pub register: RegisterRef<'a>,
+    role: StoreRole,
+    /// Of the register's key.
+    name: u64,
+    /// A release that only ends a doubt, because a later round may have written the register.
+    is_overtaken: bool,
+}
+
+impl<'a> RegisterUpdate<'a> {
+    pub fn new(id: RegisterId, register: RegisterRef<'a>, role: StoreRole) -> Self {
+        RegisterUpdate {
+            id,
+            register,
+            role,
+            name: name_key(id.keyspace, register.key),
+            is_overtaken: false,
+        }
+    }
+
+    fn is_chosen(&self) -> bool {
+        self.role != StoreRole::Vote
+    }
+
+    /// The key whose held record the update would replace without ending its doubt.
+    fn find_displaced(&self, open: Option<&Open>) -> Option<u64> {
+        let is_continued =
+            |name| name == self.name && (self.is_chosen() || self.register.is_held());
+        open?.held.filter(|name| !self.is_overtaken && !is_continued(*name))
+    }
+}
+
+/// A register that may have a proposal.
+struct Open {
+    /// When it was last written or swept.
+    since: Nanos,
+    /// The key, if the proposal is a held record.
+    held: Option<u64>,
+}
+
 pub(in crate::node::shard) struct Registers<E: NodeEnv> {
     context: Rc<Context<E>>,
     engine: Engine<E>,
@@ -109,16 +157,15 @@ pub(in crate::node::shard) struct Registers<E: NodeEnv> {
     writes: Vec<Cell<u64>>,
     /// By [slot](to_change_slot), the last write that a promise must await: of a register, a copy or a ceiling.
     last_changes: Box<[Cell<Seq>; CHANGE_SLOTS]>,
-    /// Counts the pages that new replicas have asked for.
-    listings: Cell<u64>,
-    /// The registers that may have a proposal, and when each was last written or swept.
-    open: RefCell<BTreeMap<RegisterId, Nanos>>,
+    open: RefCell<Map<RegisterId, Open>>,
+    doubts: Doubts,
+    competition: Competition,
     /// Reused for small registers.
     batch: Cell<WriteBatch>,
 }
 
 impl<E: NodeEnv> Registers<E> {
-    pub(super) fn new(context: &Rc<Context<E>>, engine: &Engine<E>) -> Self {
+    pub(super) async fn open(context: &Rc<Context<E>>, engine: &Engine<E>) -> Self {
         let tree = engine.keyspace(REGISTERS).map_or_else(|_| OnceCell::new(), OnceCell::from);
         let mut promises = Promises::default();
         if let Some(tree) = tree.get() {
@@ -126,7 +173,7 @@ impl<E: NodeEnv> Registers<E> {
                 promises.raise_floor(PartitionId(partition), tree.sum(partition, 0));
             }
         }
-        Registers {
+        let registers = Registers {
             context: Rc::clone(context),
             engine: engine.clone(),
             tree,
@@ -135,10 +182,60 @@ impl<E: NodeEnv> Registers<E> {
             known_ceilings: RefCell::default(),
             writes: vec![Cell::new(0); LEAVES],
             last_changes: Box::new(std::array::from_fn(|_| Cell::new(Seq(0)))),
-            listings: Cell::new(0),
-            open: RefCell::default(),
+            open: RefCell::new(new_map()),
+            doubts: Doubts::new(),
+            competition: Competition::new(),
             batch: Cell::default(),
+        };
+        // A partition with a damaged register becomes incomplete, and then answers no read anyway.
+        let mut partitions = context.own_partitions();
+        while registers.has_tree()
+            && !partitions.is_empty()
+            && registers.find_open(&mut partitions.start).await.is_err()
+        {
+            partitions.start += 1;
         }
+        registers
+    }
+
+    /// Finds the proposals and notes of earlier processes, from the partition on that it has reached.
+    async fn find_open(&self, partition: &mut u16) -> Result<()> {
+        let range = ScanRange { start: partition.to_be_bytes().to_vec(), ..ScanRange::default() };
+        let (mut scan, now) = (convert(self.tree()?.scan(range).await)?, self.context.env().now());
+        while let Some((key, value)) = scan.entry() {
+            let (id, register) = RegisterId::decode(key)
+                .zip(RegisterRef::decode(value))
+                .ok_or(ReplicaError::Corrupt)?;
+            *partition = id.partition.0;
+            if register.content() != Content::Committed {
+                let name = name_key(id.keyspace, register.key);
+                let change = match register.content() {
+                    _ if seeded(Bug::RestartEndsDoubt) => None,
+                    Content::Held { .. } => Some(DoubtChange::Held),
+                    Content::Noted => Some(DoubtChange::Noted),
+                    _ => None,
+                };
+                change.into_iter().for_each(|it| {
+                    self.doubts.raise((name, register.ballot), (id, register.key), it, now)
+                });
+                if register.find_proposal().is_some() {
+                    self.open
+                        .borrow_mut()
+                        .insert(id, Open { since: now, held: register.is_held().then_some(name) });
+                }
+            }
+            convert(scan.advance().await)?;
+        }
+        Ok(())
+    }
+
+    #[inline(always)]
+    pub(super) fn doubts(&self) -> &Doubts {
+        &self.doubts
+    }
+
+    pub(super) fn competition(&self) -> &Competition {
+        &self.competition
     }
 
     pub fn has_tree(&self) -> bool {
@@ -183,7 +280,7 @@ impl<E: NodeEnv> Registers<E> {
         Ok(self.promises.borrow_mut().promise(id, leaf, ballot))
     }
 
-    fn raise_ceiling(&self, partition: PartitionId, ballot: Ballot) -> Result<()> {
+    pub fn raise_ceiling(&self, partition: PartitionId, ballot: Ballot) -> Result<()> {
         let (mut known, at) = (self.known_ceilings.borrow_mut(), usize::from(partition.0));
         if known.get(at).is_some_and(|ceiling| ballot <= *ceiling) {
             return Ok(());
@@ -209,13 +306,8 @@ impl<E: NodeEnv> Registers<E> {
     }
 
     #[inline]
-    pub(super) fn find_last_change(&self, leaf: Subpartition) -> Seq {
+    pub fn find_last_change(&self, leaf: Subpartition) -> Seq {
         self.last_changes[to_change_slot(leaf.partition, leaf.first_leaf())].get()
-    }
-
-    /// A full disk takes the next steps on such a register, so that its round can end.
-    pub(super) fn has_proposal(&self, id: RegisterId) -> bool {
-        self.open.borrow().contains_key(&id) && !seeded(Bug::FullDiskBlocksLeaf)
     }
 
     /// Whether the register is durable, with its ceiling and the copies of its leaf.
@@ -227,10 +319,23 @@ impl<E: NodeEnv> Registers<E> {
     /// The register, if it is in memory and [durable](Self::is_durable).
     pub fn find_durable(&self, id: RegisterId) -> Option<Register> {
         self.is_durable(id).then_some(())?;
-        match self.tree.get()?.get_latest_cached(&id.encode(), decode).ok()? {
-            CachedRead::Done(register) => register.ok(),
+        self.read_cached(id, decode)?.ok()
+    }
+
+    /// `None` unless the register is in memory. Includes a write that is not durable yet.
+    pub fn read_cached<T>(
+        &self,
+        id: RegisterId,
+        read: impl FnOnce(Option<&[u8]>) -> T,
+    ) -> Option<T> {
+        match self.tree.get()?.get_latest_cached(&id.encode(), read).ok()? {
+            CachedRead::Done(result) => Some(result),
             CachedRead::NeedsIo(_) => None,
         }
+    }
+
+    pub(super) async fn load(&self, id: RegisterId) -> Result<()> {
+        convert(self.tree()?.get_with(&id.encode(), |_| ()).await)
     }
 
     /// Includes a write that is not durable yet.
@@ -250,13 +355,32 @@ impl<E: NodeEnv> Registers<E> {
         }
     }
 
-    pub fn write(&self, id: RegisterId, register: RegisterRef<'_>) -> Result<UncommittedWrite> {
-        let proposal = register.find_proposal();
+    /// [`RegisterUpdate::new`] for a step that may be a release. Write it without an await.
+    pub fn plan_update<'a>(
+        &self,
+        id: RegisterId,
+        register: RegisterRef<'a>,
+        role: StoreRole,
+    ) -> RegisterUpdate<'a> {
+        let ballot = register.ballot;
+        let is_lower = |stored: Option<&[u8]>| {
+            stored.is_none_or(|it| RegisterRef::decode(it).is_some_and(|it| it.ballot <= ballot))
+        };
+        let leaf = Subpartition::of_key(id.partition, register.key);
+        let is_overtaken = role == StoreRole::Release
+            && !self.promise(id.keyspace, leaf, ballot).is_ok_and(|promised| promised <= ballot)
+            && self.read_cached(id, is_lower) != Some(true);
+        RegisterUpdate { is_overtaken, ..RegisterUpdate::new(id, register, role) }
+    }
+
+    pub fn write(&self, update: &RegisterUpdate<'_>) -> Result<UncommittedWrite> {
+        let RegisterUpdate { id, register, .. } = *update;
         let mut batch = self.batch.take();
         batch.clear();
-        id.stage_register(&mut batch, register);
-        if self.has_proposal(id)
-            || proposal.is_none_or(|it| ObjectRef::skim(it).is_ok_and(|it| it.is_deleted()))
+        self.stage(&mut batch, update);
+        if register
+            .find_proposal()
+            .is_none_or(|it| ObjectRef::skim(it).is_ok_and(|it| it.is_deleted()))
         {
             batch.accept_when_full();
         }
@@ -265,23 +389,98 @@ impl<E: NodeEnv> Registers<E> {
             self.batch.set(batch);
         }
         self.record_change(id.partition, id.leaf, &commit);
-        self.record_write(id, register);
+        self.record_write(update, &commit);
         Ok(UncommittedWrite::durable(commit))
     }
 
-    /// Follows the write of a [staged](RegisterId::stage_register) register.
-    pub(super) fn record_write(&self, id: RegisterId, register: RegisterRef<'_>) {
-        self.writes[usize::from(id.leaf)].update(|count| count + 1);
-        match register.find_proposal() {
-            Some(_) => self.open.borrow_mut().insert(id, self.context.env().now()),
-            None => self.open.borrow_mut().remove(&id),
+    /// A full disk takes the steps that let a stored proposal or a doubt end.
+    pub(super) fn stage(&self, batch: &mut WriteBatch, update: &RegisterUpdate<'_>) {
+        let RegisterUpdate { id, register, role, name, is_overtaken } = *update;
+        let all = self.open.borrow();
+        let open = all.get(&id);
+        batch.in_keyspace(REGISTERS);
+        if !is_overtaken {
+            batch.put(&id.encode(), register.as_bytes());
+        }
+        if let Some(displaced) = update.find_displaced(open) {
+            self.doubts.inspect(displaced, |key, ballot, _| stage_note(batch, id, key, ballot));
+        }
+        let doubt = update
+            .is_chosen()
+            .then(|| self.doubts.inspect(name, |_, ballot, has_note| (ballot, has_note)))
+            .flatten();
+        match doubt {
+            Some((ballot, true)) if ballot <= register.ballot => {
+                batch.delete(&id.encode_note(name))
+            }
+            // No note has so short a key. The batch must not be empty.
+            _ if is_overtaken => batch.delete(&id.encode()[..14]),
+            _ => {}
+        }
+        let ends_something = open.is_some() || doubt.is_some() || role == StoreRole::Choice;
+        if ends_something && !seeded(Bug::FullDiskBlocksLeaf) {
+            batch.accept_when_full();
+        }
+    }
+
+    /// Follows the write of a [staged](Self::stage) update.
+    pub(super) fn record_write(&self, update: &RegisterUpdate<'_>, commit: &Commit) {
+        let RegisterUpdate { id, register, role, name, is_overtaken } = *update;
+        let now = self.context.env().now();
+        if !is_overtaken {
+            self.writes[usize::from(id.leaf)].update(|count| count + 1);
+            let before = match register.find_proposal() {
+                Some(_) => self
+                    .open
+                    .borrow_mut()
+                    .insert(id, Open { since: now, held: register.is_held().then_some(name) }),
+                None => {
+                    self.competition.record_commit(id);
+                    self.open.borrow_mut().remove(&id)
+                }
+            };
+            update
+                .find_displaced(before.as_ref())
+                .into_iter()
+                .for_each(|it| self.doubts.mark_noted(it));
+        }
+        let change = match role {
+            StoreRole::Vote if register.is_held() => DoubtChange::Held,
+            StoreRole::Vote => return,
+            _ => DoubtChange::Chosen { seq: commit.seq(), is_choice: role == StoreRole::Choice },
         };
+        self.doubts.raise((name, register.ballot), (id, register.key), change, now);
+    }
+
+    /// Begins a doubt, which is durable with the next sync of the WAL.
+    pub fn write_note(&self, id: RegisterId, key: &[u8], ballot: Ballot) -> Result<()> {
+        let name = name_key(id.keyspace, key);
+        let ballot =
+            self.doubts.inspect(name, |_, earlier, _| earlier.max(ballot)).unwrap_or(ballot);
+        let mut batch = new_batch();
+        stage_note(&mut batch, id, key, ballot);
+        batch.accept_when_full();
+        let commit = convert(self.tree()?.write(&batch, SyncMode::Durable))?;
+        self.record_change(id.partition, id.leaf, &commit);
+        self.doubts.raise((name, ballot), (id, key), DoubtChange::Noted, self.context.env().now());
+        Ok(())
+    }
+
+    /// For a key that this node no longer serves. After a failure, the doubt returns with the next start.
+    pub fn forget_doubt(&self, id: RegisterId, key: &[u8]) {
+        let name = name_key(id.keyspace, key);
+        self.doubts.forget(name);
+        let _ = self.delete_entry(&id.encode_note(name));
+    }
+
+    fn delete_entry(&self, key: &[u8]) -> Result<()> {
+        let mut batch = new_batch();
+        batch.delete(key);
+        convert(self.tree()?.write(&batch, SyncMode::Buffered)).map(drop)
     }
 
     pub fn delete(&self, id: RegisterId) -> Result<()> {
-        let mut batch = new_batch();
-        batch.delete(&id.encode());
-        drop(convert(self.tree()?.write(&batch, SyncMode::Buffered))?);
+        self.delete_entry(&id.encode())?;
         self.mark_closed(id);
         Ok(())
     }
@@ -294,32 +493,28 @@ impl<E: NodeEnv> Registers<E> {
     pub fn take_overdue(&self, age: Duration) -> Vec<RegisterId> {
         let now = self.context.env().now();
         let mut overdue = Vec::new();
-        for (id, since) in self.open.borrow_mut().iter_mut() {
+        for (id, Open { since, .. }) in self.open.borrow_mut().iter_mut() {
             if now.since(*since) >= age {
                 *since = now;
                 overdue.push(*id);
             }
         }
+        overdue.sort_unstable();
         overdue
     }
 
-    /// Finds the proposals of earlier processes, and deletes the registers of dropped keyspaces.
+    /// Deletes the registers and notes of dropped keyspaces.
     pub async fn scan_all(&self, keyspaces: &Keyspaces<E>) -> Result<()> {
         let mut scan = convert(self.tree()?.scan(ScanRange::default()).await)?;
-        while let Some((key, value)) = convert(scan.next().await)? {
+        while let Some((key, _)) = convert(scan.next().await)? {
             let id = RegisterId::decode(&key).ok_or(ReplicaError::Corrupt)?;
             if id.is_dropped(keyspaces) {
-                self.delete(id)?;
-            } else if decode(Some(&value))?.find_proposal().is_some() {
-                self.open.borrow_mut().entry(id).or_insert(self.context.env().now());
+                self.delete_entry(&key)?;
+                self.mark_closed(id);
             }
             self.context.env().coop().await;
         }
         Ok(())
-    }
-
-    pub fn count_listings(&self) -> u64 {
-        self.listings.get()
     }
 
     /// Has all promises and registers from before the call.
@@ -329,7 +524,7 @@ impl<E: NodeEnv> Registers<E> {
         partition: PartitionId,
         leaf: u8,
     ) -> Result<RegisterPage> {
-        self.listings.update(|count| count + 1);
+        self.competition.end_rounds_of(partition);
         let mut page = RegisterPage::default();
         if let Some(tree) = self.tree.get() {
             convert(self.engine.sync_wal().await)?;
@@ -338,7 +533,8 @@ impl<E: NodeEnv> Registers<E> {
             let mut scan = convert(tree.scan(range).await)?;
             let mut bytes = 0;
             while let Some((key, value)) = convert(scan.next().await)? {
-                if bytes >= MAX_PAGE_BYTES {
+                // A page ends only before a register, which precedes the notes of its leaf.
+                if bytes >= MAX_PAGE_BYTES && key.len() == start.len() {
                     page.next = RegisterId::decode(&key).ok_or(ReplicaError::Corrupt)?.leaf;
                     break;
                 }
@@ -362,8 +558,14 @@ impl<E: NodeEnv> Registers<E> {
         self.promises.borrow_mut().raise_floor(partition, page.highest);
         for register in page.registers {
             let id = RegisterId::new(keyspace, partition, &register.key);
-            if self.read_for_update(id).await?.ballot < register.ballot {
-                drop(self.write(id, register.encode().decode())?);
+            if register.content == Content::Noted {
+                self.write_note(id, &register.key, register.ballot)?;
+            } else if self.read_for_update(id).await?.ballot < register.ballot {
+                drop(self.write(&RegisterUpdate::new(
+                    id,
+                    register.encode().decode(),
+                    StoreRole::Vote,
+                ))?);
             }
         }
         convert(self.engine.sync_wal().await)
@@ -373,6 +575,11 @@ impl<E: NodeEnv> Registers<E> {
 #[inline]
 fn to_change_slot(partition: PartitionId, leaf: u8) -> usize {
     (usize::from(partition.0) * LEAVES + usize::from(leaf)) % CHANGE_SLOTS
+}
+
+fn stage_note(batch: &mut WriteBatch, id: RegisterId, key: &[u8], ballot: Ballot) {
+    let note = Register::new_note(ballot, key).encode();
+    batch.put(&id.encode_note(name_key(id.keyspace, key)), note.decode().as_bytes());
 }
 
 fn new_batch() -> WriteBatch {

@@ -10,11 +10,10 @@ use coronet_ring::anti_entropy::tally::SumChange;
 use coronet_ring::causality::garbage::has_garbage;
 use coronet_ring::feed::is_copy_logged;
 use coronet_ring::rpc::listing::hash_object;
-use coronet_ring::rpc::register::RegisterRef;
 use coronet_ring::{Actor, Expiry, Hlc, NodeId, ObjectRef, PartitionId};
 
 use super::Store;
-use super::commits::{ClientAck, CommitQueue, CommitWaiter, ReplicaWrite};
+use super::commits::{ClientAck, CommitQueue, CommitWaiter, LoneVerdict, ReplicaWrite};
 use super::feed::{Logging, stage_change};
 use super::garbage::{
     CANDIDATES, Candidate, DueObject, ForgottenRecords, ObjectStamp, build_candidate_deletion,
@@ -22,7 +21,7 @@ use super::garbage::{
 };
 use super::hints::{HintLocation, HintValue, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
-use super::registers::RegisterId;
+use super::registers::RegisterUpdate;
 use super::revisions::choose_mark;
 use super::sums::ObjectWrite;
 use crate::node::counters::count;
@@ -37,7 +36,7 @@ pub(in crate::node::shard) struct BatchOptions<'a> {
     pub hint_for: Option<NodeId>,
     pub durability: Durability,
     /// The commit of a round.
-    pub register: Option<&'a (RegisterId, RegisterRef<'a>)>,
+    pub register: Option<&'a RegisterUpdate<'a>>,
 }
 
 /// A write that the engine has applied. Queue its waiter before the next write.
@@ -70,11 +69,8 @@ impl<E: NodeEnv> Store<E> {
         if options.logging == Logging::Logged {
             stage_change(batch, keyspace, key, object)?;
         }
-        if let Some(&(id, register)) = options.register {
-            id.stage_register(batch, register);
-            if self.registers.has_proposal(id) {
-                batch.accept_when_full();
-            }
+        if let Some(update) = options.register {
+            self.registers.stage(batch, update);
         }
         let decoded = write.decode();
         let change = write.to_change(&self.reader, &decoded);
@@ -102,8 +98,8 @@ impl<E: NodeEnv> Store<E> {
         self.dots.record_object(write.key_hash, &decoded);
         self.ledger.record_write(keyspace, to_partition(key), &change);
         self.registers.record_change(to_partition(key), change.leaf, &commit);
-        if let Some(&(id, register)) = options.register {
-            self.registers.record_write(id, register);
+        if let Some(update) = options.register {
+            self.registers.record_write(update, &commit);
         }
         Ok(UncommittedWrite { commit, sync_mode, hint: hint.map(Box::new) })
     }
@@ -112,6 +108,14 @@ impl<E: NodeEnv> Store<E> {
     #[inline]
     pub fn queue_client_ack(&self, write: UncommittedWrite, deadline: Nanos, ack: Box<ClientAck>) {
         self.commit_queue(write.sync_mode).push(write.commit, deadline, CommitWaiter::Client(ack));
+    }
+
+    pub fn queue_verdict(&self, write: UncommittedWrite, deadline: Nanos, verdict: LoneVerdict) {
+        self.commit_queue(write.sync_mode).push(
+            write.commit,
+            deadline,
+            CommitWaiter::Verdict(verdict),
+        );
     }
 
     /// Queues the response to a coordinator for the commit of its write.

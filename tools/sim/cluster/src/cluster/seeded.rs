@@ -75,10 +75,10 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::IncompleteReplicaCompares,
     ];
     let of_conditions = Bug::ReadIgnoresProposal..=Bug::ScriptRunsTwice;
-    Bug::ALL
-        .iter()
-        .copied()
-        .filter(move |bug| !others.contains(bug) && !of_conditions.contains(bug))
+    let of_direct_rounds = Bug::ProposalPassesCopy..=Bug::DirectAttemptForgotten;
+    Bug::ALL.iter().copied().filter(move |bug| {
+        !others.contains(bug) && !of_conditions.contains(bug) && !of_direct_rounds.contains(bug)
+    })
 }
 
 pub(super) fn is_on_fast_path(bug: Bug) -> bool {

@@ -13,7 +13,7 @@ use coronet_ring::region::message::RelayRequest;
 use coronet_ring::region::partners::{Partner, RegionCommand};
 use coronet_ring::rpc::listing::{KeyDigest, KnownKeys, LeafKeysPage};
 use coronet_ring::rpc::register::Register;
-use coronet_ring::rpc::step::{EncodedStep, HandoverRequest};
+use coronet_ring::rpc::step::{EncodedStep, StoreRole};
 use coronet_ring::rpc::{Call, ClientWrite, ReplicaError, Reply};
 use coronet_ring::topology::{Command, StaleStep};
 use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
@@ -116,21 +116,18 @@ fn listing_includes_a_write_that_waits_for_its_object() {
 }
 
 #[test]
-fn commit_that_has_waited_through_a_listing_of_the_registers_is_refused() {
+fn choice_without_a_running_direct_round_is_refused() {
     let node = TestNode::new(1);
     let topology = place_on_node();
     publish_topology(&node, &topology);
     let mut register = Register::default();
     (register.ballot, register.key) = (1, b"k".to_vec());
-    let commit = EncodedStep::store(&register, Some(&build_object(2, Some(b"v"))), None);
-    let commit = || build_request(&node, &topology, Call::Step(commit.clone()));
-    let list = build_request(&node, &topology, Call::Handover(HandoverRequest::List(0)));
-    // The first step waits for the creation of its tree.
-    node.cores[0].on_core_message(CoreMessage::ShardRequest(commit()));
-    let list = CoreMessage::ShardRequest(ShardRequest { rpc_id: 2, ..list });
-    let refusal = Reply::Refused(ReplicaError::Outdated);
-    assert_eq!(node.collect_responses(0, 1, list), [refusal]);
-    assert_eq!(node.send_shard_request(0, commit()), [Reply::Stored]);
+    let commit = |role| {
+        let commit = EncodedStep::store(&register, Some(&build_object(2, Some(b"v"))), None, role);
+        node.send_shard_request(0, build_request(&node, &topology, Call::Step(commit)))
+    };
+    assert_eq!(commit(StoreRole::Choice), [Reply::Refused(ReplicaError::Outdated)]);
+    assert_eq!(commit(StoreRole::Vote), [Reply::Stored]);
 }
 
 #[test]

@@ -22,4 +22,5 @@ mod slot;
 
 pub(super) use inbound::{InboundRecords, Origin};
 pub(super) use own::{Arrival, OwnRequests};
+pub(super) use slab::Slab;
 pub(super) use slot::Slot;

@@ -6,7 +6,7 @@ use coronet_probe::{Bug, seeded};
 
 use crate::node::message::fast_id::SEQUENCE_MASK;
 
-pub(super) struct Slab<T> {
+pub struct Slab<T> {
     /// Each with the memory that it holds until all earlier ones have ended. The first is occupied.
     slots: VecDeque<(Option<T>, usize)>,
     /// Sequence number of the first slot.

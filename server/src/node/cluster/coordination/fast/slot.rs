@@ -136,9 +136,7 @@ impl Slot {
             (FastOperation::Get(get), Some(Answer::Digest(digest))) => digest == get.head,
             // Only a replica that has the same topology responds with the head. Beside a move that
             // this node does not know, a value on two old replicas may be on no new one.
-            (FastOperation::Get(get), Some(Answer::Copy(Some(_)))) if get.tested_at.is_some() => {
-                false
-            }
+            (FastOperation::Get(get), Some(Answer::Copy(_))) if get.tested_at.is_some() => false,
             (FastOperation::Get(_), Some(Answer::Copy(copy))) => copy == self.ticket.find_copy(),
             _ => false,
         };

@@ -55,6 +55,7 @@ fn start_get(requests: &mut Coordinators, bytes: usize) -> u64 {
         cycle: Cycle(0),
         topology: None,
         leaf: None,
+        can_pass: false,
         reply_to: Some(reply_to),
         keyspace: KeyspaceId::DEFAULT,
         n: 3,

@@ -6,14 +6,13 @@ use coronet_ring::causality::merge::{is_replaced_by, merge_decoded};
 use coronet_ring::causality::replacement::Base;
 use coronet_ring::leaves::Contribution;
 use coronet_ring::rpc::Durability;
-use coronet_ring::rpc::register::RegisterRef;
 use coronet_ring::{MergeOutcome, ObjectRef, key_hash};
 
 use crate::node::NodeEnv;
 use crate::node::shard::engine_key::to_user_key;
 use crate::node::shard::store::{
-    BatchOptions, ObjectWrite, OpenKeyspace, RegisterId, Store, UncommittedWrite, has_stored_value,
-    is_worn, weigh_object,
+    BatchOptions, ObjectWrite, OpenKeyspace, RegisterUpdate, Store, UncommittedWrite,
+    has_stored_value, is_worn, weigh_object,
 };
 
 /// The object of a record or a commit that has passed its checks.
@@ -24,7 +23,7 @@ pub(in crate::node::shard::replica) struct IncomingCopy<'a, E: NodeEnv> {
     pub base: Option<Base>,
     pub durability: Durability,
     /// That of a commit, which shares the batch of the object.
-    pub register: Option<&'a (RegisterId, RegisterRef<'a>)>,
+    pub register: Option<&'a RegisterUpdate<'a>>,
 }
 
 impl<E: NodeEnv> IncomingCopy<'_, E> {

@@ -232,7 +232,7 @@ impl<E: NodeEnv> Reads<E> {
         let key = HashedKey { key: &read.series.key, hash: client.hash, leaf: read.leaf };
         let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;
         let mut own_copy = None;
-        let role = self.router.find_role(keyspace, key.leaf, &replicas);
+        let role = self.router.find_role(keyspace, (key.leaf, key.key), &replicas);
         if plan_read(&request, client.address().route.order, &replicas, role)
             != ReadWay::Coordinator
         {

@@ -1,0 +1,350 @@
+//! Decides an ordered write on this core, as a [direct round](coronet_ring::consensus::Decider).
+//!
+//! The only replica stores the result at once. Otherwise the control core gets the proposal in a batch, and
+//! runs the rest of the round. In any doubt, the write goes to a proposer instead.
+
+use std::cell::OnceCell;
+use std::pin::pin;
+use std::rc::Rc;
+
+use coronet_lsm::CachedRead;
+use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_probe::{Bug, Promotion, seeded};
+use coronet_ring::consensus::{Decider, DirectEffect};
+use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::quorum::AckSummary;
+use coronet_ring::rpc::operation::Verdict;
+use coronet_ring::rpc::register::{Content, Register};
+use coronet_ring::rpc::step::StoreRole;
+use coronet_ring::rpc::{CoordinationError, Durability};
+use coronet_ring::{Actor, ObjectRef, key_hash};
+use futures_util::future::select;
+
+use crate::node::message::{
+    Arena, ClientReply, ConsensusRequest, DirectRound, DirectStep, MAX_RECORD_BYTES,
+};
+use crate::node::shard::context::{Context, READ_FAILOVER_DELAY};
+use crate::node::shard::engine_key::build_engine_key;
+use crate::node::shard::store::{
+    BatchOptions, Logging, LoneVerdict, ObjectWrite, OpenKeyspace, RegisterId, RegisterUpdate,
+    Store, is_worn,
+};
+use crate::node::{CoreMessage, NodeEnv, to_nanos};
+
+/// Why a write is not decided now.
+enum Obstacle {
+    /// Register or copy are not in memory, or not durable yet.
+    Disk,
+    NeedsProposer,
+}
+
+/// A write as this core has decided it.
+struct Decided {
+    verdict: Verdict,
+    effect: DirectEffect,
+    /// With the ballot of a write.
+    register: Register,
+    is_alone: bool,
+    /// What the only replica needs of the replaced object.
+    replaced: Option<Vec<u8>>,
+}
+
+pub(super) struct DirectRounds<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    store: Rc<Store<E>>,
+    actor: OnceCell<Actor>,
+}
+
+impl<E: NodeEnv> DirectRounds<E> {
+    pub(super) fn new(context: &Rc<Context<E>>, store: &Rc<Store<E>>) -> Self {
+        DirectRounds {
+            context: Rc::clone(context),
+            store: Rc::clone(store),
+            actor: OnceCell::new(),
+        }
+    }
+
+    pub(super) fn start_write(
+        self: &Rc<Self>,
+        request: ConsensusRequest,
+        keyspace: &Rc<OpenKeyspace<E>>,
+        now: Nanos,
+    ) {
+        match self.decide(&request, keyspace, now) {
+            Ok(decided) => self.start_round(request, keyspace, decided),
+            Err(Obstacle::NeedsProposer) => self.start_proposer(request),
+            Err(Obstacle::Disk) => {
+                let (rounds, keyspace) = (Rc::clone(self), Rc::clone(keyspace));
+                self.context.env().spawn(TaskClass::Foreground, async move {
+                    rounds.decide_after_read(request, &keyspace).await
+                });
+            }
+        }
+    }
+
+    /// Takes over a round that the control core has given up.
+    pub(super) fn resume_write(&self, round: &DirectRound, is_in_doubt: bool) {
+        let has_lost_attempt = is_in_doubt && !seeded(Bug::DirectAttemptForgotten);
+        let request = ConsensusRequest { has_lost_attempt, ..round.request.clone() };
+        if let Some(keyspace) = self.store.keyspaces().get(request.keyspace) {
+            let id = RegisterId::of_leaf(&keyspace, request.leaf);
+            self.store.competition().take_round(id, round.ballot);
+            self.store.competition().record_collision(id, self.context.env().now());
+        }
+        self.start_proposer(request);
+    }
+
+    pub(super) fn start_proposer(&self, request: ConsensusRequest) {
+        let highest_ballot = self.store.registers().highest_ballot();
+        self.context.send_consensus_request(ConsensusRequest { highest_ballot, ..request });
+    }
+
+    async fn decide_after_read(
+        self: Rc<Self>,
+        request: ConsensusRequest,
+        keyspace: &OpenKeyspace<E>,
+    ) {
+        let (env, id) = (self.context.env(), RegisterId::of_leaf(keyspace, request.leaf));
+        let engine_key = build_engine_key(request.leaf.partition, &request.key);
+        let load = async {
+            self.store.load_for_round(keyspace, id, &engine_key).await;
+            if !self.store.registers().is_durable(id) {
+                // After a failure the leaf is still not durable.
+                let _ = self.store.engine().sync_wal().await;
+            }
+        };
+        let timeout = READ_FAILOVER_DELAY.min(to_nanos(request.deadline).since(env.now()) / 4);
+        select(pin!(load), pin!(env.sleep(timeout))).await;
+        let is_current =
+            self.store.keyspaces().get(keyspace.id).is_some_and(|it| std::ptr::eq(&*it, keyspace));
+        match is_current
+            .then(|| keyspace.tree.repeat_reads(|| self.decide(&request, keyspace, env.now())))
+        {
+            Some(Ok(decided)) => self.start_round(request, keyspace, decided),
+            Some(Err(_)) | None => self.start_proposer(request),
+        }
+    }
+
+    /// Returns whether this node has the only copy.
+    fn admit_write(
+        &self,
+        request: &ConsensusRequest,
+        keyspace: &OpenKeyspace<E>,
+        now: Nanos,
+    ) -> Option<bool> {
+        let (store, sets) = (&*self.store, self.context.replica_sets());
+        let set = sets.get(request.leaf, keyspace.replication());
+        let is_eligible =
+            request.client.as_ref().is_some_and(|it| self.context.has_fast_path(&it.reply))
+                && request.operation.can_be_direct(&set)
+                && request.operation.estimate_bytes() <= MAX_RECORD_BYTES
+                && now < to_nanos(request.deadline)
+                && sets.contains_me(&set)
+                && sets.find_exclusion().is_none()
+                && !(sets.view().is_overloaded || self.context.is_draining())
+                && !store.is_incomplete(request.leaf.partition, keyspace)
+                && store.registers().has_tree()
+                && store.competition().has_room()
+                && store.engine().check_writable().is_ok()
+                && !Promotion::is_forced(|| self.context.env().random());
+        is_eligible.then_some(set.replicas.len() == 1)
+    }
+
+    fn decide(
+        &self,
+        request: &ConsensusRequest,
+        keyspace: &OpenKeyspace<E>,
+        now: Nanos,
+    ) -> Result<Decided, Obstacle> {
+        let is_alone = self.admit_write(request, keyspace, now).ok_or(Obstacle::NeedsProposer)?;
+        let (store, id) = (&*self.store, RegisterId::of_leaf(keyspace, request.leaf));
+        let (registers, competition) = (store.registers(), store.competition());
+        let engine_key = &build_engine_key(request.leaf.partition, &request.key);
+        if competition.find_round(id).is_some() || store.doubts().is_open(keyspace.id, &request.key)
+        {
+            competition.record_collision(id, now);
+        }
+        if competition.is_contended(id, now)
+            || competition.is_prepared(id, now)
+            || (is_alone && store.is_key_locked(keyspace.id, engine_key))
+        {
+            return Err(Obstacle::NeedsProposer);
+        }
+        let ballot = registers.highest_ballot() + 1;
+        registers
+            .raise_ceiling(request.leaf.partition, ballot)
+            .map_err(|_| Obstacle::NeedsProposer)?;
+        // The only replica replies after a sync anyway.
+        if !is_alone && !registers.is_durable(id) {
+            return Err(Obstacle::Disk);
+        }
+        let register = registers.read_cached(id, |stored| {
+            stored.map_or_else(|| Some(Register::default()), Register::decode)
+        });
+        let register =
+            register.ok_or(Obstacle::Disk)?.filter(|it| it.content == Content::Committed);
+        let mut register = register.ok_or(Obstacle::NeedsProposer)?;
+        let decider = Decider {
+            actor: *self.actor.get_or_init(|| Actor(self.context.env().random())),
+            ballot,
+            clock: store.dots().read_token_clock(),
+            stable_point: store.garbage().stable_point(),
+            runner: self.context.interpreter(),
+            is_alone,
+        };
+        let read = keyspace.tree.get_latest_cached(engine_key, |copy| {
+            copy.is_none_or(|copy| copy.len() <= MAX_RECORD_BYTES).then_some(())?;
+            let decision = decider.decide(
+                &request.operation,
+                (key_hash(&request.key), copy),
+                &mut register,
+            )?;
+            Some((decision, copy.filter(|_| is_alone).map(<[u8]>::to_vec)))
+        });
+        let ((verdict, effect), replaced) = match read {
+            Ok(CachedRead::Done(Some(decision))) => decision,
+            // A proposer may do with the head of a large value.
+            Ok(CachedRead::NeedsIo(_)) if !keyspace.tree.can_have_heads() => {
+                return Err(Obstacle::Disk);
+            }
+            _ => return Err(Obstacle::NeedsProposer),
+        };
+        if let DirectEffect::Write { object, .. } = &effect {
+            let is_promised = object.len() <= MAX_RECORD_BYTES
+                && !is_worn(object)
+                && registers.promise(keyspace.id, request.leaf, ballot).is_ok_and(|it| it < ballot);
+            is_promised.then_some(()).ok_or(Obstacle::NeedsProposer)?;
+            registers.observe_ballot(ballot + request.operation.count_dots() - 1);
+            register.key.clone_from(&request.key);
+        }
+        Ok(Decided { verdict, effect, register, is_alone, replaced })
+    }
+
+    fn start_round(
+        self: &Rc<Self>,
+        request: ConsensusRequest,
+        keyspace: &OpenKeyspace<E>,
+        decided: Decided,
+    ) {
+        if decided.is_alone {
+            return self.store_alone(request, keyspace, decided);
+        }
+        let Decided { verdict, effect, mut register, .. } = decided;
+        let (topology, cycle) =
+            (self.context.replica_sets().version(), self.store.garbage().horizon().cycle);
+        let to_round = move |request, ballot, step| DirectRound {
+            request,
+            verdict,
+            topology,
+            cycle,
+            ballot,
+            step,
+        };
+        let (partition, id) = (request.leaf.partition, RegisterId::of_leaf(keyspace, request.leaf));
+        let (object, premise, base, is_extension) = match effect {
+            DirectEffect::Read { head } => {
+                return self
+                    .context
+                    .send_round(partition, |_| to_round(request, 0, DirectStep::Confirm { head }));
+            }
+            DirectEffect::Write { object, premise, base, is_extension } => {
+                (object, premise, base, is_extension)
+            }
+        };
+        if is_extension
+            && self.store.registers().write_note(id, &request.key, register.ballot).is_err()
+        {
+            return self.start_proposer(request);
+        }
+        self.store.competition().start_round(id, register.ballot, to_nanos(request.deadline));
+        register.content = Content::Held { object, cycle };
+        let build = move |arena: &mut Arena| {
+            let proposal = arena.push_with(|into| premise.write_step(&register, into));
+            to_round(request, register.ballot, DirectStep::Propose { proposal, base })
+        };
+        if !is_extension {
+            return self.context.send_round(partition, build);
+        }
+        let rounds = Rc::clone(self);
+        self.context.env().spawn(TaskClass::Foreground, async move {
+            match rounds.store.engine().sync_wal().await {
+                Ok(()) => rounds.context.send_round(partition, build),
+                Err(_) => rounds.resume_write(&build(&mut Arena::default()), false),
+            }
+        });
+    }
+
+    fn store_alone(
+        self: &Rc<Self>,
+        request: ConsensusRequest,
+        keyspace: &OpenKeyspace<E>,
+        decided: Decided,
+    ) {
+        let Decided { verdict, effect, register, replaced, .. } = decided;
+        let id = RegisterId::of_leaf(keyspace, request.leaf);
+        let DirectEffect::Write { object, .. } = effect else {
+            let Some(client) = request.client else { return };
+            return self.reply_when_durable(id, LoneVerdict { client, verdict: Box::new(verdict) });
+        };
+        let (store, register) = (&*self.store, register.encode());
+        let key = &build_engine_key(request.leaf.partition, &request.key);
+        let write = ObjectWrite::new(store.engine(), key, &object, replaced.as_deref());
+        let update = RegisterUpdate::new(id, register.decode(), StoreRole::Vote);
+        let options = BatchOptions {
+            logging: Logging::Logged,
+            hint_for: None,
+            durability: Durability::Durable,
+            register: Some(&update),
+        };
+        // The proposer waits for a busy engine, and says why a write is refused.
+        let Ok(written) = store.write_object(keyspace, write, options) else {
+            return self.start_proposer(request);
+        };
+        let [old, new] = [replaced.as_deref(), Some(&object[..])]
+            .map(|it| it.and_then(|it| ObjectRef::skim(it).ok()));
+        let new = new.unwrap_or_default();
+        store.dots().compare_own_dots(keyspace, key, old.as_ref(), &new);
+        store.dots().observe_timestamp(new.latest_hlc());
+        keyspace.client_data.record_merge(key, old.as_ref(), &new);
+        if let Some(client) = request.client {
+            store.queue_verdict(
+                written,
+                to_nanos(request.deadline),
+                LoneVerdict { client, verdict: Box::new(verdict) },
+            );
+        }
+    }
+
+    /// The verdict may depend on writes that wait for their sync.
+    fn reply_when_durable(self: &Rc<Self>, id: RegisterId, verdict: LoneVerdict) {
+        if self.store.registers().is_durable(id) {
+            return self.send_outcome(verdict.into_outcome(true));
+        }
+        let rounds = Rc::clone(self);
+        self.context.env().spawn(TaskClass::Foreground, async move {
+            let is_durable = rounds.store.engine().sync_wal().await.is_ok();
+            rounds.send_outcome(verdict.into_outcome(is_durable));
+        });
+    }
+
+    /// Also to this core, whose connection may be in use.
+    pub(super) fn send_outcome(&self, (reply_to, outcome): (Box<ClientReply>, RequestOutcome)) {
+        self.context
+            .env()
+            .send(reply_to.address().core, CoreMessage::Outcome { reply_to, outcome });
+    }
+}
+
+impl LoneVerdict {
+    pub(super) fn into_outcome(self, is_durable: bool) -> (Box<ClientReply>, RequestOutcome) {
+        let acks = AckSummary { acknowledgments: 1, racks: 1, ..AckSummary::default() };
+        let outcome = match is_durable {
+            true => RequestOutcome::Decided { verdict: self.verdict, acks },
+            false => RequestOutcome::Failed(CoordinationError::InDoubt {
+                acknowledgments: 0,
+                required: 1,
+            }),
+        };
+        (self.client, outcome)
+    }
+}

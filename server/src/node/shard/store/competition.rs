@@ -1,0 +1,107 @@
+//! What a core knows of the rounds that compete for a leaf, so that direct rounds keep out of their way.
+//!
+//! Only [`Competition::take_round`] matters for safety. The rest saves collisions.
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_ring::PartitionId;
+use coronet_ring::rpc::register::Ballot;
+
+use super::registers::RegisterId;
+use crate::node::map::{Map, new_map};
+
+/// Further writes go to proposers, which queue and refuse them.
+const MAX_RUNNING: usize = 4096;
+/// 40 KiB. A leaf that loses its mark only has another collision.
+const MARKS: usize = 1024;
+/// A prepare that no commit follows counts as a running round for so long.
+const PREPARE_TIME: Duration = Duration::from_millis(20);
+/// After a collision, the writes of a leaf go to its leader for so long, where they share rounds.
+const CONTENDED_TIME: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy)]
+struct Running {
+    ballot: Ballot,
+    deadline: Nanos,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Mark {
+    id: Option<RegisterId>,
+    prepared_until: Nanos,
+    contended_until: Nanos,
+}
+
+pub(in crate::node::shard) struct Competition {
+    /// The direct rounds of this core that it has not voted for yet.
+    running: RefCell<Map<RegisterId, Running>>,
+    marks: Vec<Cell<Mark>>,
+}
+
+impl Competition {
+    pub(super) fn new() -> Self {
+        Competition { running: RefCell::new(new_map()), marks: vec![Cell::default(); MARKS] }
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.running.borrow().len() < MAX_RUNNING
+    }
+
+    pub fn start_round(&self, id: RegisterId, ballot: Ballot, deadline: Nanos) {
+        self.running.borrow_mut().insert(id, Running { ballot, deadline });
+    }
+
+    pub fn find_round(&self, id: RegisterId) -> Option<Ballot> {
+        self.running.borrow().get(&id).map(|round| round.ballot)
+    }
+
+    /// Ends a round. False if this replica must no longer vote for it.
+    pub fn take_round(&self, id: RegisterId, ballot: Ballot) -> bool {
+        let mut running = self.running.borrow_mut();
+        running.get(&id).is_some_and(|it| it.ballot == ballot) && running.remove(&id).is_some()
+    }
+
+    /// A replica that asks for the registers may have lost its disk, and with it the record of such a
+    /// round. It would find no trace of a later vote.
+    pub(super) fn end_rounds_of(&self, partition: PartitionId) {
+        self.running.borrow_mut().retain(|id, _| id.partition != partition);
+    }
+
+    pub(super) fn tick(&self, now: Nanos) {
+        self.running.borrow_mut().retain(|_, round| now < round.deadline);
+    }
+
+    pub fn record_prepare(&self, id: RegisterId, now: Nanos) {
+        self.set(Mark { prepared_until: now.after(PREPARE_TIME), ..self.get(id) });
+    }
+
+    pub fn record_commit(&self, id: RegisterId) {
+        if self.get(id).prepared_until > Nanos(0) {
+            self.set(Mark { prepared_until: Nanos(0), ..self.get(id) });
+        }
+    }
+
+    pub fn record_collision(&self, id: RegisterId, now: Nanos) {
+        self.set(Mark { contended_until: now.after(CONTENDED_TIME), ..self.get(id) });
+    }
+
+    /// Whether a proposer is between its prepare and its commit.
+    pub fn is_prepared(&self, id: RegisterId, now: Nanos) -> bool {
+        now < self.get(id).prepared_until
+    }
+
+    pub fn is_contended(&self, id: RegisterId, now: Nanos) -> bool {
+        now < self.get(id).contended_until
+    }
+
+    fn get(&self, id: RegisterId) -> Mark {
+        let mark = self.marks[id.to_slot() % MARKS].get();
+        if mark.id == Some(id) { mark } else { Mark { id: Some(id), ..Mark::default() } }
+    }
+
+    fn set(&self, mark: Mark) {
+        self.marks[mark.id.map_or(0, RegisterId::to_slot) % MARKS].set(mark);
+    }
+}
