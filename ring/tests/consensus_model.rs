@@ -3,10 +3,9 @@
 //!
 //! Three replicas share one register. Each proposer runs one round: it creates a key if absent, or
 //! reads it. Messages arrive in any order or never, and one replica may lose its disk and be rebuilt.
-//! Any proposer may commit early, after its own accept alone. A round may have a rider: a second
-//! operation, which arrives at any time before the first promise.
+//! A round may have a rider: a second operation, which arrives at any time before the first promise.
 //! Another replica may confirm the copy in the proposer's own promise instead of showing its own.
-//! Moves, collection and repeated writes are left to the simulator.
+//! `direct_model` has direct rounds and moves. Collection and repeated writes are left to the simulator.
 
 use stateright::{Checker, Model, Property};
 
@@ -21,8 +20,6 @@ enum Flaw {
     AcceptSkipped,
     KeyChangedEarly,
     LostVoteCounted,
-    OwnAcceptNotAwaited,
-    EarlyCommitOutlastsRebuild,
     RiderSeesOldObject,
     RiderJoinsLate,
     AnyCopyConfirmed,
@@ -62,8 +59,6 @@ enum Phase {
     /// The object, and the set of replicas that have taken the step.
     Accept(Object, u8),
     Commit(Object, u8),
-    /// A commit that only the other replicas have been sent.
-    EarlyCommit(Object, u8),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -82,7 +77,6 @@ struct State {
 enum Event {
     Deliver { proposer: usize, replica: usize },
     Advance(usize),
-    CommitEarly(usize),
     LoseDisk(usize),
     Join(usize),
 }
@@ -127,10 +121,7 @@ impl Protocol {
                 replica.register = Register { ballot, content: Content::Proposed(*object), key };
                 *done |= 1 << at;
             }
-            Phase::EarlyCommit(..) if at == proposer => return None,
-            Phase::Commit(object, done) | Phase::EarlyCommit(object, done)
-                if may_store && *done >> at & 1 == 0 =>
-            {
+            Phase::Commit(object, done) if may_store && *done >> at & 1 == 0 => {
                 replica.copies[usize::from(key)] |= *object;
                 replica.register = Register { ballot, content: Content::Committed, key };
                 *done |= 1 << at;
@@ -146,9 +137,6 @@ impl Protocol {
             Phase::Prepare(promises) => promises.into_iter().flatten().collect(),
             Phase::Accept(object, done) if is_majority(done) => {
                 return Some(Phase::Commit(object, 0));
-            }
-            Phase::EarlyCommit(object, done) if done != 0 => {
-                return Some(Phase::Commit(object, done));
             }
             _ => return None,
         };
@@ -195,12 +183,6 @@ impl Protocol {
         Some(())
     }
 
-    fn commit_early(&self, phase: Phase, proposer: usize) -> Option<Phase> {
-        let Phase::Accept(object, done) = phase else { return None };
-        (done == 1 << proposer || self.has(Flaw::OwnAcceptNotAwaited))
-            .then_some(Phase::EarlyCommit(object, 0))
-    }
-
     fn rebuild(&self, state: &mut State, lost: usize) {
         let mut new = Replica::default();
         for source in (0..REPLICAS).filter(|at| *at != lost).map(|at| state.replicas[at]) {
@@ -222,17 +204,10 @@ impl Protocol {
             match phase {
                 Phase::Commit(_, done) if is_majority(*done) => {}
                 Phase::Prepare(promises) if at == lost => *promises = [None; REPLICAS],
-                // The sources have replaced its link, and refuse the commits that were waiting.
-                Phase::EarlyCommit(object, _)
-                    if at == lost && !self.has(Flaw::EarlyCommitOutlastsRebuild) =>
-                {
-                    *phase = Phase::Accept(*object, ALL);
-                    state.dead = Some(lost);
-                }
                 _ if at == lost => state.dead = Some(lost),
                 _ if self.has(Flaw::LostVoteCounted) => {}
                 Phase::Prepare(promises) => promises[lost] = None,
-                Phase::Accept(_, done) | Phase::Commit(_, done) | Phase::EarlyCommit(_, done) => {
+                Phase::Accept(_, done) | Phase::Commit(_, done) => {
                     *done &= !(1 << lost);
                 }
             }
@@ -273,11 +248,7 @@ impl Model for Protocol {
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
         for proposer in 0..self.tasks.len() {
             events.extend((0..REPLICAS).map(|replica| Event::Deliver { proposer, replica }));
-            events.extend([
-                Event::Advance(proposer),
-                Event::CommitEarly(proposer),
-                Event::Join(proposer),
-            ]);
+            events.extend([Event::Advance(proposer), Event::Join(proposer)]);
         }
         events.extend((0..REPLICAS).filter(|_| !state.has_lost_disk).map(Event::LoseDisk));
     }
@@ -286,10 +257,7 @@ impl Model for Protocol {
         let mut state = last.clone();
         match event {
             Event::Deliver { proposer, replica } => self.deliver(&mut state, proposer, replica)?,
-            Event::Advance(at) | Event::CommitEarly(at) if last.dead == Some(at) => return None,
-            Event::CommitEarly(at) => {
-                state.proposers[at] = self.commit_early(last.proposers[at], at)?;
-            }
+            Event::Advance(at) if last.dead == Some(at) => return None,
             Event::Advance(at) => state.proposers[at] = self.advance(last, at)?,
             Event::Join(at) => self.join(&mut state, at)?,
             Event::LoseDisk(lost) => self.rebuild(&mut state, lost),
@@ -332,8 +300,6 @@ fn each_rule_is_needed() {
         AcceptSkipped,
         KeyChangedEarly,
         LostVoteCounted,
-        OwnAcceptNotAwaited,
-        EarlyCommitOutlastsRebuild,
         RiderSeesOldObject,
         RiderJoinsLate,
         AnyCopyConfirmed,

@@ -5,6 +5,7 @@
 mod anti_entropy;
 mod consensus_model;
 mod coordinate;
+mod direct_model;
 mod gossip;
 mod placement;
 mod records;
