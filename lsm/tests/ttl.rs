@@ -218,6 +218,26 @@ fn kept_entry_survives_flush_and_compaction_under_a_clock_that_is_ahead() {
 }
 
 #[test]
+fn expired_entry_is_not_absent_since_an_earlier_time_also_after_a_compaction() {
+    simulate(16, async |env| {
+        let engine = open_engine(&env, build_options()).await;
+        engine.set_purge_delay(Millis(5000));
+        let tree = engine.create_keyspace(A, KeyspaceOptions::default()).await.unwrap();
+        let (before, expiry) = (compute_expiry(&env, 0), compute_expiry(&env, 1000));
+        tree.put_until(b"k", b"v", expiry).unwrap().await.unwrap();
+        env.sleep(Duration::from_secs(2)).await;
+        engine.flush().await.unwrap();
+        engine.compact().await.unwrap();
+        assert_eq!(tree.get(b"k").await.unwrap(), None);
+        assert!(!tree.is_absent_since(b"k", before));
+        assert!(tree.is_absent_since(b"k", compute_expiry(&env, 0)));
+        assert!(tree.is_absent_since(b"other", before));
+        env.sleep(Duration::from_secs(5)).await;
+        assert!(!tree.is_absent_since(b"other", before));
+    });
+}
+
+#[test]
 fn default_ttl_applies_at_the_time_of_the_write() {
     let ttl = |millis| KeyspaceOptions {
         default_ttl: Some(Duration::from_millis(millis)),

@@ -47,6 +47,8 @@ pub(crate) struct EngineInner<E: Env> {
     pub clock: ExpiryClock,
     /// Flushes and compactions drop nothing for its age before this moment.
     pub keep_expired_until: Cell<crate::env::Nanos>,
+    /// How long each entry stays on disk after its expiry.
+    pub purge_delay: Cell<Millis>,
     pub scrub: ScrubSchedule,
     pub alerts: Rc<Alerts>,
     /// Emptied when the engine stops, because the trees point back here.
@@ -112,7 +114,11 @@ impl<E: Env> EngineInner<E> {
 
     /// [`EngineInner::purge_time`] in microseconds since the Unix epoch.
     pub fn purge_micros(&self) -> u64 {
-        if self.env.now() < self.keep_expired_until.get() { 0 } else { self.now_micros() }
+        if self.env.now() < self.keep_expired_until.get() {
+            0
+        } else {
+            self.now_micros().saturating_sub(self.purge_delay.get().0 * 1000)
+        }
     }
 
     /// The first WAL generation that a restart needs once `change` is durable. Fails when the

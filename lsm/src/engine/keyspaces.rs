@@ -186,6 +186,12 @@ impl<E: Env> Keyspace<E> {
         self.tree.get_cached(key, self.engine.visible_seq(), f)
     }
 
+    /// Whether the key has no value, and none that has expired after `since`. False if that takes I/O,
+    /// or if such a value may have been [purged](Engine::set_purge_delay).
+    pub fn is_absent_since(&self, key: &[u8], since: Millis) -> bool {
+        self.tree.is_absent_since(key, since)
+    }
+
     /// Like [`Self::get_cached`], but includes uncommitted writes: the base of a read-modify-write.
     pub fn get_latest_cached<R, F>(&self, key: &[u8], f: F) -> Result<CachedRead<R, F>>
     where

@@ -355,6 +355,11 @@ impl<E: Env> Engine<E> {
         self.inner.clock.set(now, wall_micros);
     }
 
+    /// Keeps each entry on disk for so long after its expiry, for [`Keyspace::is_absent_since`].
+    pub fn set_purge_delay(&self, delay: crate::Millis) {
+        self.inner.purge_delay.set(delay);
+    }
+
     /// Keeps expired entries on disk while the clock may be wrong; reads still skip them. Replaces
     /// the duration of an earlier call.
     pub fn keep_expired_for(&self, duration: std::time::Duration) {

@@ -187,6 +187,7 @@ async fn recover_engine<E: Env>(
         trash: trash.clone(),
         clock: ExpiryClock::new(env.now(), env.wall_micros()),
         keep_expired_until: Cell::default(),
+        purge_delay: Cell::new(crate::Millis(0)),
         trees: RefCell::default(),
         keyspace_changes: Mutex::default(),
         blob_reads: std::array::from_fn(|_| Mutex::new(())),

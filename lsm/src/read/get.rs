@@ -145,6 +145,15 @@ impl<E: Env> KeyspaceTree<E> {
         })
     }
 
+    /// See [`crate::Keyspace::is_absent_since`].
+    pub fn is_absent_since(&self, key: &[u8], since: Millis) -> bool {
+        let now = self.engine.now();
+        let read =
+            self.try_get(key, LATEST_SEQ, || since.min(now), OnMiss::GiveUp, |it| it.is_none());
+        matches!(read, Ok(Attempt::Done(true)))
+            && now.0 <= since.0.saturating_add(self.engine.purge_delay.get().0)
+    }
+
     #[inline(always)]
     fn try_get<R, F>(
         &self,

@@ -35,7 +35,8 @@ pub struct Record<'a> {
     /// The [hash of a head](coronet_ring::ObjectRef::hash_head). A replica whose copy has it stores
     /// the object of a merge unchanged, and answers a read with this hash as the digest.
     pub head: Option<u64>,
-    /// What the object with that head adds to the sums of its leaf.
+    /// What the object with that head adds to the sums of its leaf. In the ordered read of an absent key,
+    /// the time at which its coordinator has found none, in milliseconds since the Unix epoch.
     pub sum: Option<u64>,
 }
 

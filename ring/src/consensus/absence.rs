@@ -4,17 +4,24 @@
 //! called that value expired, the extension must never take effect. So before any replica gets an
 //! extension as a proposal, each majority has a replica that holds it or has a note of it. Such a
 //! replica has a *doubt*, and its copy answers no read.
+//!
+//! The replies to a read arrive at different times, and the first may come from a replica that has
+//! missed the value. So a value that has expired since the first reply does not count as absent.
 
 use coronet_probe::{Bug, seeded};
 
 use super::{Action, ConditionalWrite};
 use crate::causality::object::hash_head;
 use crate::rpc::operation::Write;
-use crate::{Expiry, ObjectRef};
+use crate::{Expiry, Micros, ObjectRef};
 
 /// Takes the place of a head in the ordered read of a key without a copy. A replica confirms it only
 /// if it has neither a copy nor a doubt.
 pub const ABSENT_HEAD: u64 = 0;
+
+/// A promise without a copy has a doubt if a value has expired within this time. It can therefore be
+/// compared with the promises of so much earlier.
+pub const ABSENCE_MARGIN: Micros = 1_000_000;
 
 /// The head that another replica must confirm for an ordered read of this copy.
 ///

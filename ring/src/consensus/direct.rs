@@ -16,8 +16,8 @@ use crate::causality::object::hash_head;
 use crate::causality::replacement::Base;
 use crate::causality::token_clock::TokenClock;
 use crate::quorum::ReplicaSet;
-use crate::rpc::operation::{Operation, Verdict};
-use crate::rpc::register::{Ballot, Content, Register, RegisterRef};
+use crate::rpc::operation::{Operation, Purpose, Verdict};
+use crate::rpc::register::{Ballot, Content, Register};
 use crate::rpc::step::Premise;
 use crate::{Actor, Dot, Hlc, Micros, ObjectRef};
 
@@ -53,10 +53,11 @@ pub enum DirectEffect {
 }
 
 impl Operation {
-    /// Whether this is the first attempt of a write that needs no more than a majority of these replicas.
+    /// Whether this is a look, or the first attempt of a write, that needs no more than a majority of these replicas.
     pub fn can_be_direct(&self, set: &ReplicaSet) -> bool {
-        self.write.as_ref().is_some_and(|it| it.repetition.is_none() && !it.terms.needs_spread())
-            && (set.replicas.len() <= MAX_DIRECT_REPLICAS && set.moving.is_empty())
+        self.write.as_ref().map_or(self.purpose == Purpose::Look, |it| {
+            it.repetition.is_none() && !it.terms.needs_spread()
+        }) && (set.replicas.len() <= MAX_DIRECT_REPLICAS && set.moving.is_empty())
             && set.has_majority()
     }
 }
@@ -71,7 +72,13 @@ impl Decider<'_> {
         register: &mut Register,
     ) -> Option<(Verdict, DirectEffect)> {
         let Decider { actor, ballot, clock, stable_point, runner, is_alone } = *self;
-        let write = operation.write.as_ref()?;
+        let now = clock.wall_micros / 1000;
+        let Some(write) = &operation.write else {
+            let head = find_head_to_confirm(copy, now)?;
+            let verdict =
+                Verdict { written: None, found: copy.map(<[u8]>::to_vec), tested_at: now };
+            return Some((verdict, DirectEffect::Read { head }));
+        };
         let stamp = Stamp {
             last_dot: Dot::new(actor, ballot - 1),
             clock,
@@ -82,7 +89,6 @@ impl Decider<'_> {
         let current = copy.map_or(Ok(ObjectRef::default()), ObjectRef::decode).ok()?;
         let decision = decide_write(write, current, stamp, &mut register.refusals);
         let verdict = decision.result.ok().filter(|_| !decision.is_reservation)?;
-        let now = clock.wall_micros / 1000;
         let Some(object) = decision.object else {
             let head = find_head_to_confirm(copy, now).or(is_alone.then_some(0))?;
             return Some((verdict, DirectEffect::Read { head }));
@@ -103,10 +109,8 @@ impl Decider<'_> {
 /// The comparisons of the replica that gets a proposal. All three must hold.
 impl Premise {
     /// Then a majority has merged the last object of the leaf, and the register may pass on.
-    pub fn fits_register(&self, stored: Option<&[u8]>) -> bool {
-        let is_same =
-            |it: RegisterRef<'_>| it.ballot == self.previous && it.content() == Content::Committed;
-        stored.map_or(self.previous == 0, |bytes| RegisterRef::decode(bytes).is_some_and(is_same))
+    pub fn fits_register(&self, register: &Register) -> bool {
+        (register.ballot == self.previous && register.content == Content::Committed)
             || seeded(Bug::ProposalPassesRegister)
     }
 

@@ -60,7 +60,7 @@ mod task;
 mod tests;
 mod votes;
 
-pub use absence::{ABSENT_HEAD, find_head_to_confirm};
+pub use absence::{ABSENCE_MARGIN, ABSENT_HEAD, find_head_to_confirm};
 pub use ballots::Ballots;
 pub use batch::{Batch, BatchStep};
 pub use coronet_model::conditional::{Action, Condition, ConditionalWrite, RecordValue};

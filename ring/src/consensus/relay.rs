@@ -7,13 +7,16 @@ use coronet_probe::{Bug, seeded};
 use super::direct::MAX_DIRECT_REPLICAS;
 use crate::Micros;
 use crate::coordinate::LATE_RESPONSE_TIMEOUT;
+use crate::coordinate::budget::Budget;
 use crate::quorum::{AckSummary, ReplicaSet};
 
 const OWN: usize = 0;
-/// After this time without a result, the third replica gets the proposal, too.
-const HEDGE_DELAY: Micros = 100_000;
+/// After this time without a result, the third replica gets the proposal, too, if the budget allows.
+const HEDGE_DELAY: Micros = 20_000;
+/// Likewise without a budget.
+const FAILOVER_DELAY: Micros = 100_000;
 /// So long a round waits for a silent replica if a proposer could do without that one.
-const SILENCE_TIMEOUT: Micros = 400_000;
+const SILENCE_TIMEOUT: Micros = 200_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
@@ -59,6 +62,7 @@ pub struct Relay {
     is_hedged: bool,
     is_ended: bool,
     due: Micros,
+    failover_at: Micros,
     /// A proposer gets the other half of the time.
     last_due: Micros,
 }
@@ -73,6 +77,7 @@ impl Relay {
             is_hedged: false,
             is_ended: false,
             due: now + HEDGE_DELAY.min(deadline.saturating_sub(now) / 4),
+            failover_at: now + FAILOVER_DELAY.min(deadline.saturating_sub(now) / 4),
             last_due: now.midpoint(deadline),
         }
     }
@@ -100,6 +105,14 @@ impl Relay {
         };
     }
 
+    /// Another round has been there, or one of the two is behind. The third replica may be slow, and
+    /// asking it could leave the write in doubt.
+    pub fn record_difference(&mut self, position: usize) {
+        self.record(position, false, Some(false));
+        self.is_ended |= !self.has_replied
+            && self.parts.iter().all(|part| matches!(part, Part::Unasked | Part::Refused));
+    }
+
     /// The replica may return without its disk, so a record that it holds no longer counts.
     pub fn record_lost_link(&mut self, position: usize) {
         match self.parts.get_mut(position) {
@@ -110,7 +123,14 @@ impl Relay {
     }
 
     /// `is_reachable`: a majority counts as alive, and so do all pending replicas.
-    pub fn tick(&mut self, now: Micros, is_reachable: bool) {
+    pub fn tick(&mut self, now: Micros, is_reachable: bool, hedges: &mut Budget) {
+        if !(self.has_replied
+            || self.is_hedged
+            || now >= self.failover_at
+            || hedges.try_withdraw(now))
+        {
+            return self.due = self.failover_at;
+        }
         // Behind an overload all replicas are slow, and a proposer would only wait for them again.
         let is_hopeful =
             is_reachable && !self.parts.contains(&Part::Refused) && now < self.last_due;

@@ -2,6 +2,7 @@
 
 use coronet_probe::{Bug, seeded};
 
+use super::absence::ABSENCE_MARGIN;
 use super::votes::{Vote, Votes};
 use crate::causality::merge::is_replaced_by;
 use crate::causality::replacement::Base;
@@ -67,10 +68,15 @@ impl<'a> Survey<'a> {
 
     /// The copy that a majority has without a doubt. It answers a read, even that of an absent key.
     pub(super) fn find_agreed_copy(&self) -> Option<Option<&'a [u8]>> {
+        let earliest = self.wall_micros();
         self.promises().map(|promise| promise.copy.as_deref()).find(|copy| {
             self.votes.has_majority(|vote| {
                 vote.promise().is_some_and(|it| {
-                    it.copy.as_deref() == *copy && (!it.has_doubt || seeded(Bug::LookPassesDoubt))
+                    let is_late =
+                        copy.is_none() && it.wall_micros > earliest.saturating_add(ABSENCE_MARGIN);
+                    it.copy.as_deref() == *copy
+                        && !is_late
+                        && (!it.has_doubt || seeded(Bug::LookPassesDoubt))
                 })
             })
         })

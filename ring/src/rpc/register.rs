@@ -97,6 +97,11 @@ impl<'a> RegisterRef<'a> {
         self.content
     }
 
+    /// Whether the register is committed, and remembers no refusal.
+    pub fn is_bare(self) -> bool {
+        self.content == Content::Committed && self.refusals.is_empty()
+    }
+
     pub fn is_held(self) -> bool {
         matches!(self.content, Content::Held { .. })
     }
@@ -142,6 +147,11 @@ impl From<RegisterRef<'_>> for EncodedRegister {
 }
 
 impl Register {
+    /// A [bare](RegisterRef::is_bare) one without its key.
+    pub fn new_bare(ballot: Ballot) -> Self {
+        Register { ballot, ..Register::default() }
+    }
+
     pub fn new_note(ballot: Ballot, key: &[u8]) -> Self {
         Register { ballot, key: key.to_vec(), content: Content::Noted, refusals: Vec::new() }
     }

@@ -34,7 +34,7 @@ impl<E: NodeEnv> CoordinationHandle<E> {
     }
 
     pub(in crate::node) fn start_proposer(&self, request: ConsensusRequest) {
-        self.borrow().start_proposer(request, None);
+        self.borrow().start_proposer(request);
         self.finish_update();
     }
 

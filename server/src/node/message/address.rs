@@ -4,9 +4,10 @@ use std::fmt;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::ChangeFormat;
-use coronet_ring::{Conflicts, CoreId, Epoch, KeyspaceId, PartitionId};
+use coronet_ring::rpc::operation::Verdict;
+use coronet_ring::{Conflicts, CoreId, Dot, Epoch, KeyspaceId, PartitionId};
 
-use super::HeldRequest;
+use super::{ConsensusRequest, HeldRequest};
 use crate::node::request::{RequestTag, Route};
 
 /// A connection of one core. The shell assigns the ids and never reuses one.
@@ -93,6 +94,17 @@ pub enum ReplyDetail {
     },
     /// A write that may go on as a plain one after its round.
     Sequel(Sequel, Box<HeldRequest>),
+    Inquiry(Box<Inquiry>),
+}
+
+/// A read that completes or buries the proposal of an abandoned direct round, and shows which it was.
+/// A retry could tell only by its token, which a busy key forgets, and has no result of a script.
+#[derive(Debug, Clone)]
+pub struct Inquiry {
+    pub write: ConsensusRequest,
+    pub verdict: Verdict,
+    /// The last one of the proposal.
+    pub dot: Dot,
 }
 
 /// What follows the round of a plain write.

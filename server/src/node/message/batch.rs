@@ -10,7 +10,8 @@ use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::quorum::AckSummary;
 use coronet_ring::rpc::PutOptions;
 use coronet_ring::rpc::operation::Verdict;
-use coronet_ring::rpc::register::Ballot;
+use coronet_ring::rpc::register::{Ballot, RegisterRef};
+use coronet_ring::rpc::step::Step;
 use coronet_ring::{Conflicts, Cycle, Hlc, KeyspaceId, Micros, Subpartition};
 
 use super::{ConsensusRequest, CoreMessage, PendingReply};
@@ -177,6 +178,15 @@ pub struct Ticket {
 }
 
 impl Ticket {
+    /// The register that a direct round proposes.
+    pub fn find_proposal(&self) -> Option<RegisterRef<'_>> {
+        let DirectStep::Propose { proposal, .. } = self.round().step else { return None };
+        let Step::Propose { register, .. } = Step::decode(self.bytes(proposal))? else {
+            return None;
+        };
+        Some(register)
+    }
+
     pub fn round(&self) -> &DirectRound {
         &self.batch.rounds[self.index]
     }

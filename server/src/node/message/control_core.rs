@@ -158,6 +158,8 @@ pub struct ConsensusRequest {
     pub key: Vec<u8>,
     pub deadline: Micros,
     pub operation: rpc::operation::Operation,
+    /// The id under which a control core awaits the result for another node, while a data core tries a direct round.
+    pub forwarded_as: Option<u64>,
     /// A direct round has proposed the write.
     pub has_lost_attempt: bool,
     /// That of the data core, which also sees the direct rounds of other nodes. 0 if it is unknown.

@@ -14,8 +14,8 @@ use coronet_ring::time::TimeBase;
 use coronet_ring::{Cycle, Horizon, KeyspaceId, NodeId, PartitionId, Subpartition};
 
 use super::{
-    ClientReply, ConnId, ControlBatch, ControlMessage, CopiedPage, HeldRequest, HintDelivery, Loss,
-    PartitionHint, PendingReply, ReplyAddress, SecondaryMessage,
+    ClientReply, ConnId, ConsensusRequest, ControlBatch, ControlMessage, CopiedPage, HeldRequest,
+    HintDelivery, Loss, PartitionHint, PendingReply, ReplyAddress, SecondaryMessage,
 };
 use crate::node::live_settings::LiveSettings;
 use crate::node::replica_sets::PlacementView;
@@ -39,6 +39,8 @@ pub enum CoreMessage {
         /// The whole reply frame.
         frame: Vec<u8>,
     },
+    /// The operation of another node, which may be a direct round.
+    Decide(Box<ConsensusRequest>),
     /// Keys of a MULTI_GET that the receiver owns.
     ReadKeys(KeyReads),
     /// The outcome of a coordinated request, or of one key of a MULTI_GET.

@@ -13,7 +13,9 @@ pub(super) mod outbox;
 mod reply;
 mod secondary;
 
-pub use address::{ClientReply, ConnId, PendingReply, ReplyAddress, ReplyDetail, Sequel, Waiter};
+pub use address::{
+    ClientReply, ConnId, Inquiry, PendingReply, ReplyAddress, ReplyDetail, Sequel, Waiter,
+};
 pub use batch::{
     Arena, BatchedAnswer, ControlBatch, DataBatch, DirectRound, DirectStep, FastGet, FastOperation,
     FastPut, FastRequest, InboundRecord, MAX_RECORD_BYTES, RoundNews, Ticket,

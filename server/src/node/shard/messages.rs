@@ -18,6 +18,7 @@ impl<E: NodeEnv> Shard<E> {
         match message {
             CoreMessage::Request { .. }
             | CoreMessage::ReadKeys(_)
+            | CoreMessage::Decide(_)
             | CoreMessage::ShardRequest(_)
             | CoreMessage::Batch(_)
                 if !context.has_placement() =>
@@ -31,6 +32,7 @@ impl<E: NodeEnv> Shard<E> {
                 connections.on_verdict(conn, verdict);
             }
             CoreMessage::Reply { to, frame } => connections.on_reply(&to, &frame),
+            CoreMessage::Decide(request) => inner.requests.decide_forwarded(*request),
             CoreMessage::ReadKeys(reads) => inner.requests.read_own_keys(reads),
             CoreMessage::Outcome { reply_to, outcome } => {
                 inner.requests.on_outcome(&reply_to, outcome)
@@ -101,7 +103,7 @@ impl<E: NodeEnv> Shard<E> {
                 batch
                     .rounds
                     .iter()
-                    .for_each(|(ticket, news)| inner.requests.on_round_news(ticket.round(), *news));
+                    .for_each(|(ticket, news)| inner.requests.on_round_news(ticket, *news));
             }
             // `NodeCore` passes control messages to the control core.
             CoreMessage::Control(_) | CoreMessage::Secondary(_) => {}

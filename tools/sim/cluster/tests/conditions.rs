@@ -6,7 +6,7 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{ConditionalReply, GetReply, PutBody, Request};
 use coronet_net::{ErrorCode, Op, RequestFlags, RequestHeader, Status};
-use coronet_probe::Bug;
+use coronet_probe::{Bug, Promotion};
 use coronet_ring::Expiry;
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 use coronet_sim_cluster::Reply;
@@ -93,7 +93,9 @@ fn check_interruptions(bug: Bug, ends_well: impl Fn(&mut Script, &Keys) -> bool)
         let keys = build_keys("key", count);
         let run_with = |bug| {
             let script = &mut Script::start_with_bug("N=3", 3600, bug);
-            interrupt_writes(script, &keys, &encode_put(Condition::Absent));
+            // A direct round stores nothing on its own host first.
+            Promotion::BeforeStart
+                .force(|| interrupt_writes(script, &keys, &encode_put(Condition::Absent)));
             ends_well(script, &keys)
         };
         assert!(run_with(None), "{count} writes");
@@ -220,7 +222,7 @@ fn failed_condition_returns_its_value_even_if_that_expires_meanwhile() {
     assert!(failures > 40);
 }
 
-/// Each node begins a new key with a round of its own, beside those of the leader.
+/// Each node begins a new key with a direct round, beside those of the leader.
 #[test]
 fn clients_that_rush_for_a_new_key_each_get_one_predecessor() {
     let script = &Script::start_without_stale_nodes();

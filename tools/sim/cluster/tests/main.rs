@@ -11,6 +11,7 @@ mod collisions;
 mod concerns;
 mod conditions;
 mod deletions;
+mod direct_rounds;
 mod extensions;
 mod fast_path;
 mod full_disks;

@@ -207,7 +207,7 @@ fn replica_that_is_cut_off_serves_no_read_of_a_linearizable_keyspace() {
 }
 
 #[test]
-fn only_equal_copies_that_have_not_expired_spare_a_read_its_round() {
+fn only_equal_copies_without_an_expired_value_spare_a_read_its_round() {
     let script = &mut start("N=3", None);
     let get = |script: &Script, command| {
         let count_confirmed = || {
@@ -221,7 +221,7 @@ fn only_equal_copies_that_have_not_expired_spare_a_read_its_round() {
     script.redis(0, "SET k old");
     script.settle();
     assert_eq!(get(script, "GET k"), ("old".into(), 1));
-    assert_eq!(get(script, "GET absent"), ("$-1".into(), 0));
+    assert_eq!(get(script, "GET absent"), ("$-1".into(), 1));
     assert_eq!(get(script, "GET brief"), ("$-1".into(), 0));
     script.world.peer_network.cut(0, 2);
     script.redis(0, "SET k new");
@@ -229,12 +229,13 @@ fn only_equal_copies_that_have_not_expired_spare_a_read_its_round() {
 }
 
 #[test]
-fn read_of_a_present_key_writes_nothing_while_a_replica_is_down() {
+fn read_writes_nothing_while_a_replica_is_down() {
     let script = &mut start("N=3", None);
     let large = "x".repeat(40_000);
     script.redis(0, "SET small value EX 600");
     script.redis(0, &format!("SET large {large}"));
     script.settle();
+    script.redis(0, "SET brief value EX 20");
     script.cut_off(2);
     script.settle();
     let count = |name| [0, 1].map(|host| script.read_counter(host, name));
@@ -243,6 +244,9 @@ fn read_of_a_present_key_writes_nothing_while_a_replica_is_down() {
         assert_eq!(script.redis(host, "GET small"), "value");
         assert_eq!(script.redis(host, "GET large"), large);
         assert_eq!(script.redis(host, "MGET large small"), "value");
+        for command in ["GET absent", "GET brief", "SET small other NX"] {
+            assert_eq!(script.redis(host, command), "$-1");
+        }
     }
     assert_eq!(count("engine.writes"), writes);
     assert_eq!(count("cluster.promoted_requests"), promoted);

@@ -66,13 +66,14 @@ async fn is_nil(script: &Script, key: &str) -> bool {
 
 #[test]
 fn key_with_a_lifetime_of_minutes_is_never_absent_before_its_extension() {
-    check_trap("N=3", Bug::ReadEndsValue, |script| {
-        are_extended_keys_never_absent(script, "SET # new XX EX 600", is_nil)
-    });
-    check_trap("N=3", Bug::ReadEndsValue, |script| {
-        script.alter_default_keyspace(&[("linearizable", "yes")]);
-        are_extended_keys_never_absent(script, "EXPIRE # 600", is_nil)
-    });
+    let large = format!("SET # {} XX EX 600", "x".repeat(20_000));
+    for (is_linearizable, renewal) in
+        [("no", "SET # new XX EX 600"), ("no", &large), ("yes", "EXPIRE # 600")]
+    {
+        let script = &mut crate::order::start("N=3", None);
+        script.alter_default_keyspace(&[("linearizable", is_linearizable)]);
+        assert!(are_extended_keys_never_absent(script, renewal, is_nil));
+    }
 }
 
 #[test]

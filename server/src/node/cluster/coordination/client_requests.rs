@@ -21,9 +21,11 @@ use super::fast::Slot;
 use super::forwarders::Forwarder;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Coordinator, Input, RequestInfo};
-use crate::node::message::{ConsensusRequest, CoordinatedRequest, DataBatch, Operation};
+use crate::node::message::{
+    ConsensusRequest, CoordinatedRequest, DataBatch, MAX_RECORD_BYTES, Operation,
+};
 use crate::node::replica_sets::KeyspacePlacement;
-use crate::node::{NodeEnv, to_micros};
+use crate::node::{CoreMessage, NodeEnv, to_micros};
 
 impl Operation {
     fn deadline(&self) -> Micros {
@@ -67,6 +69,7 @@ impl CoordinatedRequest {
             key,
             deadline,
             operation,
+            forwarded_as: None,
             has_lost_attempt: false,
             highest_ballot: 0,
         }
@@ -76,16 +79,41 @@ impl CoordinatedRequest {
 impl<E: NodeEnv> Coordination<E> {
     pub fn coordinate_request(&mut self, request: CoordinatedRequest) {
         if request.needs_round() {
-            self.start_proposer(request.into_round(), None);
+            self.start_proposer(request.into_round());
         } else if let Some((id, effects)) = self.start_coordinator(request, None) {
             self.requests.record_starts(1);
             self.run_effects(id, effects);
         }
     }
 
-    pub fn start_proposer(&mut self, request: ConsensusRequest, forwarder: Option<Forwarder>) {
+    pub fn start_proposer(&mut self, request: ConsensusRequest) {
         self.requests.record_starts(request.client.is_some().into());
-        self.run_proposer(request, forwarder);
+        let forwarder = request.forwarded_as.map(|id| self.forwarders.take(id));
+        // Otherwise the link to the forwarder is lost.
+        if forwarder.is_none_or(|it| it.is_some()) {
+            self.run_proposer(request, forwarder.flatten());
+        }
+    }
+
+    /// An operation that waits for no other goes to its data core first.
+    pub(super) fn start_forwarded(&mut self, request: ConsensusRequest, forwarder: Forwarder) {
+        let ConsensusRequest { keyspace, leaf, ref operation, .. } = request;
+        let replicas = self.replica_sets.get(leaf, Replication::new(keyspace, operation.n));
+        if !operation.can_be_direct(&replicas)
+            || operation.estimate_bytes() > MAX_RECORD_BYTES
+            || self.turns.is_taken((keyspace, leaf))
+            || !self.forwarders.has_room()
+        {
+            return self.run_proposer(request, Some(forwarder));
+        }
+        let id = self.requests.next_request_id();
+        self.forwarders.add(id, forwarder, to_micros(self.env.now()));
+        let core = self.partition_map.core_of(leaf.partition);
+        self.outbox.flush_to(&self.env, core);
+        self.env.send(
+            core,
+            CoreMessage::Decide(Box::new(ConsensusRequest { forwarded_as: Some(id), ..request })),
+        );
     }
 
     fn run_proposer(&mut self, request: ConsensusRequest, forwarder: Option<Forwarder>) {
@@ -98,6 +126,7 @@ impl<E: NodeEnv> Coordination<E> {
             operation,
             has_lost_attempt,
             highest_ballot,
+            ..
         } = request;
         self.turns.ballots(&self.env).observe(highest_ballot);
         let bytes = key.len() + operation.estimate_bytes();

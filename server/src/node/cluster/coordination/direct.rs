@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
 use coronet_peer::record::{Record, RecordAction};
-use coronet_ring::consensus::{Move, Relay};
+use coronet_ring::consensus::{ABSENT_HEAD, Move, Relay};
+use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::quorum::ReplicaSet;
 use coronet_ring::rpc::Reply;
-use coronet_ring::rpc::step::{Step, StoreRole, write_commit};
+use coronet_ring::rpc::step::{StoreRole, write_commit};
 use coronet_ring::{Micros, NodeId, Replication};
 
 use super::Coordination;
@@ -125,7 +126,10 @@ impl<E: NodeEnv> Coordination<E> {
         if position == 1 && !is_release {
             self.latencies.record_response(from, slot.started_at, now);
         }
-        slot.relay.record(position, is_release, agrees);
+        match reply {
+            Some(Reply::Outbid(_)) if !is_release => slot.relay.record_difference(position),
+            _ => slot.relay.record(position, is_release, agrees),
+        }
         self.advance_round(sequence, now);
     }
 
@@ -153,7 +157,7 @@ impl<E: NodeEnv> Coordination<E> {
                 slot.relay.list_pending().map(|at| slot.replicas.replicas[at].node).collect();
             let is_reachable = current.has_majority()
                 && current.replicas.iter().all(|it| it.alive || !silent.contains(&it.node));
-            slot.relay.tick(to_micros(now), is_reachable);
+            slot.relay.tick(to_micros(now), is_reachable, &mut self.requests.budgets().hedge);
             let started_at = slot.started_at;
             silent.into_iter().for_each(|node| self.record_latency(node, started_at));
             self.advance_round(sequence, now);
@@ -174,6 +178,10 @@ impl<E: NodeEnv> Coordination<E> {
                 Move::Choose => self.send_round_step(sequence, 0, Some(StoreRole::Choice), now),
                 Move::Release(position) => {
                     self.send_round_step(sequence, position, Some(StoreRole::Release), now)
+                }
+                Move::Reply(acks) if let Some(id) = request.forwarded_as => {
+                    let verdict = Box::new(slot.ticket.round().verdict.clone());
+                    self.reply_to_client(id, RequestOutcome::Decided { verdict, acks });
                 }
                 Move::Reply(acks) => {
                     let to = request.client.as_ref().map_or(owner, |client| client.address().core);
@@ -221,9 +229,9 @@ impl<E: NodeEnv> Coordination<E> {
             (DirectStep::Propose { proposal, .. }, None) => {
                 (RecordAction::Step(ticket.bytes(proposal)), None)
             }
-            (DirectStep::Propose { proposal, base }, Some(role)) => {
+            (DirectStep::Propose { base, .. }, Some(role)) => {
                 commit.clear();
-                if let Some(Step::Propose { register, .. }) = Step::decode(ticket.bytes(proposal)) {
+                if let Some(register) = ticket.find_proposal() {
                     write_commit(register, base, role, commit);
                 }
                 (RecordAction::Step(commit), None)
@@ -242,7 +250,7 @@ impl<E: NodeEnv> Coordination<E> {
             key: &request.key,
             action,
             head,
-            sum: None,
+            sum: (head == Some(ABSENT_HEAD)).then_some(round.verdict.tested_at),
         };
         if to == self.me {
             let batch =
@@ -262,8 +270,7 @@ impl<E: NodeEnv> Coordination<E> {
 
     fn hint_round(&mut self, target: NodeId, ticket: &Ticket) {
         let round = ticket.round();
-        if let DirectStep::Propose { proposal, .. } = round.step
-            && let Some(Step::Propose { register, .. }) = Step::decode(ticket.bytes(proposal))
+        if let Some(register) = ticket.find_proposal()
             && let Some(object) = register.find_proposal().filter(|_| self.needs_hint(target))
         {
             self.store_hint(OutgoingRequest {

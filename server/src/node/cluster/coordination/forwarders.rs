@@ -13,6 +13,7 @@ use crate::node::cluster::peers::LaneId;
 
 /// An operation gets its first notice within two intervals.
 const NOTICE_INTERVAL: Micros = 125_000;
+const MAX_UNQUEUED: usize = 1024;
 
 #[derive(Clone, Copy)]
 pub struct Forwarder {
@@ -31,6 +32,11 @@ pub(super) struct Forwarders {
 impl Forwarders {
     pub(super) fn add(&mut self, id: u64, forwarder: Forwarder, now: Micros) {
         self.waiting.insert(id, (forwarder, now));
+    }
+
+    /// Whether a further operation may go to a data core, which cannot refuse it in time.
+    pub(super) fn has_room(&self) -> bool {
+        self.waiting.len() < MAX_UNQUEUED
     }
 
     pub(super) fn take(&mut self, id: u64) -> Option<Forwarder> {

@@ -335,10 +335,11 @@ impl<E: NodeEnv> Coordination<E> {
                 key: request.key,
                 deadline: to_micros(deadline.unwrap_or(now)),
                 operation: Arc::unwrap_or_clone(operation),
+                forwarded_as: None,
                 has_lost_attempt: false,
                 highest_ballot: 0,
             };
-            return self.start_proposer(request, Some(sender));
+            return self.start_forwarded(request, sender);
         }
         let purpose = RpcPurpose::Inbound { lane, rpc_id, bytes: Some(bytes), deadline };
         request.rpc_id = self.requests.add_rpc(PendingRpc { node: from, purpose, sent_at: now });

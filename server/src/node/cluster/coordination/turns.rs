@@ -165,6 +165,10 @@ impl Turns {
         !self.granted.is_empty()
     }
 
+    pub(super) fn is_taken(&self, leaf: Leaf) -> bool {
+        self.queues.contains_key(&leaf)
+    }
+
     pub(super) fn find_oldest_waiting(&self, leaf: Leaf) -> Option<u64> {
         self.queues.get(&leaf)?.waiting.front().copied()
     }

@@ -46,12 +46,8 @@ impl<E: NodeEnv> Context<E> {
         rpc_id
     }
 
-    pub fn send_round(
-        &self,
-        partition: PartitionId,
-        build: impl FnOnce(&mut Arena) -> DirectRound,
-    ) {
-        let batch = &mut *self.open_batch(self.choose_control_core(partition));
+    pub fn send_round(&self, control: ControlId, build: impl FnOnce(&mut Arena) -> DirectRound) {
+        let batch = &mut *self.open_batch(control);
         let round = build(&mut batch.arena);
         batch.rounds.push(round);
     }

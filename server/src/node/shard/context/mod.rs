@@ -215,8 +215,15 @@ impl<E: NodeEnv> Context<E> {
         self.env.send(to, CoreMessage::Control(message));
     }
 
+    /// The control core that runs the rounds of a request.
+    pub fn find_proposer(&self, request: &ConsensusRequest) -> ControlId {
+        request
+            .forwarded_as
+            .map_or_else(|| self.choose_control_core(request.leaf.partition), ControlId::of_rpc)
+    }
+
     pub fn send_consensus_request(&self, request: ConsensusRequest) {
-        let control = self.choose_control_core(request.leaf.partition);
+        let control = self.find_proposer(&request);
         let to = self.config.control_layout().address_of(control);
         self.outbox.borrow_mut().flush_to(&self.env, to);
         self.env.send(to, CoreMessage::Control(ControlMessage::Propose(Box::new(request))));

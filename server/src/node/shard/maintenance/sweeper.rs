@@ -117,6 +117,7 @@ impl<E: NodeEnv> Sweeper<E> {
             key,
             deadline: to_micros(self.context.env().now().after(DEFAULT_REQUEST_TIMEOUT)),
             operation,
+            forwarded_as: None,
             has_lost_attempt: false,
             highest_ballot: self.store.registers().highest_ballot(),
         });

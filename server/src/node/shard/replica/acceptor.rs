@@ -11,6 +11,7 @@ use coronet_probe::{Bug, Mark, Promotion, mark, seeded};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::causality::replacement::{Base, Replacement, cut_head};
 use coronet_ring::causality::token_clock::TokenClock;
+use coronet_ring::consensus::ABSENCE_MARGIN;
 use coronet_ring::rpc::operation::LoneRound;
 use coronet_ring::rpc::register::{Ballot, Content, EncodedRegister, Register, RegisterRef};
 use coronet_ring::rpc::step::{
@@ -192,7 +193,7 @@ impl<E: NodeEnv> Acceptor<E> {
         };
         Some(self.build_promise(
             register,
-            copy,
+            (key, copy),
             store.dots().read_token_clock(),
             self.has_doubt(key),
         ))
@@ -209,7 +210,6 @@ impl<E: NodeEnv> Acceptor<E> {
         let store = &self.store;
         let register = store.registers().read(id).await?;
         let (clock, had_doubt) = (store.dots().read_token_clock(), self.has_doubt(key));
-        let changes = store.registers().find_last_change(self.leaf);
         if !store.registers().is_durable(id) {
             store.engine().sync_wal().await.map_err(|error| to_replica_error(&error))?;
         }
@@ -220,10 +220,7 @@ impl<E: NodeEnv> Acceptor<E> {
         }
         let copy = self.read_copy(key, wish).await.map_err(|error| to_replica_error(&error))?;
         self.check_vote()?;
-        // An extension may have come and gone while the value expired.
-        let can_miss = copy.0.is_none()
-            && (self.has_doubt(key) || store.registers().find_last_change(self.leaf) != changes);
-        Ok(self.build_promise(register, copy, clock, had_doubt || can_miss))
+        Ok(self.build_promise(register, (key, copy), clock, had_doubt))
     }
 
     fn has_doubt(&self, engine_key: &[u8]) -> bool {
@@ -244,10 +241,14 @@ impl<E: NodeEnv> Acceptor<E> {
     fn build_promise(
         &self,
         register: Register,
-        (copy, extent): Shown,
+        (engine_key, (copy, extent)): (&[u8], Shown),
         clock: TokenClock,
         has_doubt: bool,
     ) -> Promise {
+        let since = clock.wall_micros.saturating_sub(ABSENCE_MARGIN) / 1000;
+        let confirm = || self.store.confirm_absence(&self.keyspace, engine_key, since);
+        let is_missing = copy.is_none() && extent == Extent::Whole;
+        let has_doubt = has_doubt || (is_missing && !self.keyspace.tree.repeat_reads(confirm));
         Promise {
             register,
             copy,
@@ -270,7 +271,7 @@ impl<E: NodeEnv> Acceptor<E> {
         if role == StoreRole::Choice
             && let Err(error) = self.confirm_vote(id, ballot, role)
         {
-            store.competition().take_round(id, ballot);
+            store.competition().end_round(id, ballot);
             return self.respond(Err(error));
         }
         let update = store.registers().plan_update(id, register, role);
@@ -331,7 +332,7 @@ impl<E: NodeEnv> Acceptor<E> {
 
     fn end_own_round(&self, id: RegisterId, ballot: Ballot, role: StoreRole) {
         if role == StoreRole::Choice {
-            self.store.competition().take_round(id, ballot);
+            self.store.competition().end_round(id, ballot);
         }
     }
 

@@ -102,7 +102,8 @@ impl<E: NodeEnv> Replica<E> {
             hint_for,
             register: None,
         };
-        let build_read = |max_inline_bytes| CopyRead { rpc_id, max_inline_bytes, head: None };
+        let build_read =
+            |max_inline_bytes| CopyRead { rpc_id, max_inline_bytes, head: None, absent_at: None };
         let has_heads = keyspace.tree.can_have_heads();
         match call {
             Call::Apply { write, preface, durability, hint_for } => {

@@ -18,10 +18,13 @@ use crate::node::{NodeEnv, ShardRequest};
 /// Enough for the round that resolves a doubt. The coordinator then does without this replica.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
+/// The fields `head` and `sum` of a record.
+type SentHead = (u64, Option<u64>);
+
 pub(super) struct Parked {
     request: ShardRequest,
     /// That of a read on the fast path.
-    head: Option<u64>,
+    head: Option<SentHead>,
     awaited: Vec<Awaited>,
     until: Nanos,
 }
@@ -32,7 +35,11 @@ impl<E: NodeEnv> Replica<E> {
         self.admit_or_park(request, None);
     }
 
-    pub(super) fn admit_or_park(self: &Rc<Self>, mut request: ShardRequest, head: Option<u64>) {
+    pub(super) fn admit_or_park(
+        self: &Rc<Self>,
+        mut request: ShardRequest,
+        head: Option<SentHead>,
+    ) {
         let mut can_wait = self.store.doubts().has_any();
         if let Call::Passing(call) = request.request {
             request.request = *call;
@@ -86,19 +93,24 @@ impl<E: NodeEnv> Replica<E> {
         for Parked { request, head, awaited, .. } in due {
             if !awaited.is_empty() {
                 self.context.refuse_rpc(request.rpc_id, ReplicaError::Busy);
-            } else if head.is_none() || self.confirm_head(&request, head).is_none() {
+            } else if head.and_then(|head| self.confirm_head(&request, head)).is_none() {
                 self.admit_call(request);
             }
         }
     }
 
     /// `None` if the read has to leave the fast path.
-    fn confirm_head(self: &Rc<Self>, request: &ShardRequest, head: Option<u64>) -> Option<()> {
+    fn confirm_head(
+        self: &Rc<Self>,
+        request: &ShardRequest,
+        (head, absent_at): SentHead,
+    ) -> Option<()> {
         let Call::Read { max_inline_bytes } = request.request else { return None };
         let is_current = request.topology == self.context.replica_sets().version()
             && self.store.check_cycle(request.cycle).is_ok();
         let keyspace = self.store.keyspaces().get(request.keyspace).filter(|_| is_current)?;
-        let read = CopyRead { rpc_id: request.rpc_id, max_inline_bytes, head };
+        let read =
+            CopyRead { rpc_id: request.rpc_id, max_inline_bytes, head: Some(head), absent_at };
         self.execute_read(read, &keyspace, &build_engine_key(request.partition, &request.key))
     }
 }

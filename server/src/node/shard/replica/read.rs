@@ -16,7 +16,6 @@ use coronet_ring::{Cycle, PartitionId};
 
 use super::Replica;
 use super::header::CallHeader;
-use crate::node::shard::engine_key::to_user_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::OpenKeyspace;
 use crate::node::{ControlId, NodeEnv};
@@ -28,14 +27,14 @@ pub(super) struct CopyRead {
     pub max_inline_bytes: u32,
     /// Hash of the head of the coordinator's own copy.
     pub head: Option<u64>,
+    /// When the coordinator of an ordered read has found no copy.
+    pub absent_at: Option<u64>,
 }
 
 impl CopyRead {
-    /// `is_sure`: no extension can bring an absent key back.
     #[inline]
-    fn choose_answer(self, stored: Option<&[u8]>, is_sure: impl FnOnce() -> bool) -> Answer<'_> {
+    fn choose_answer(self, stored: Option<&[u8]>) -> Answer<'_> {
         match (stored, self.head) {
-            (None, Some(ABSENT_HEAD)) if is_sure() => Answer::Digest(ABSENT_HEAD),
             (Some(_), Some(head))
                 if hash_head(stored) == head || seeded(Bug::HeadAlwaysMatches) =>
             {
@@ -100,12 +99,14 @@ impl<E: NodeEnv> Replica<E> {
         key: &[u8],
     ) {
         let rpc_id = read.rpc_id;
+        if read.absent_at.is_some_and(|since| self.store.confirm_absence(keyspace, key, since)) {
+            return self.context.send_answer(rpc_id, Answer::Digest(ABSENT_HEAD));
+        }
         let find_control =
             || self.context.config().control_layout().address_of(ControlId::of_rpc(rpc_id));
         let cached = keyspace.tree.get_cached(key, |stored| {
             let has_room = transit::has_room(self.context.env(), stored, find_control);
-            let is_sure = || self.store.doubts().find(keyspace.id, to_user_key(key)).is_none();
-            has_room.then(|| self.context.send_answer(rpc_id, read.choose_answer(stored, is_sure)))
+            has_room.then(|| self.context.send_answer(rpc_id, read.choose_answer(stored)))
         });
         match cached {
             Ok(CachedRead::Done(Some(()))) => {}
@@ -122,7 +123,7 @@ impl<E: NodeEnv> Replica<E> {
                     match replica.store.read_for_core(&tree, &key, control).await {
                         Ok(stored) => replica
                             .context
-                            .send_answer(rpc_id, read.choose_answer(stored.as_deref(), || false)),
+                            .send_answer(rpc_id, read.choose_answer(stored.as_deref())),
                         Err(error) => replica.context.refuse_rpc(rpc_id, to_replica_error(&error)),
                     }
                 });

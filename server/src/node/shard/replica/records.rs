@@ -70,7 +70,10 @@ impl<E: NodeEnv> Replica<E> {
                     cycle: record.cycle,
                     request: record.action.to_call(),
                 };
-                self.admit_or_park(request, record.head.filter(|_| is_current));
+                self.admit_or_park(
+                    request,
+                    record.head.filter(|_| is_current).map(|head| (head, record.sum)),
+                );
             }
         }
         self.engine_key.replace(buffer);
@@ -132,7 +135,8 @@ impl<E: NodeEnv> Replica<E> {
     ) -> Option<()> {
         let keyspace = &self.store.keyspaces().get(record.keyspace)?;
         let head = record.head;
-        let read = |max_inline_bytes| CopyRead { rpc_id, max_inline_bytes, head };
+        let read =
+            |max_inline_bytes| CopyRead { rpc_id, max_inline_bytes, head, absent_at: record.sum };
         match record.action {
             RecordAction::Merge { object, durability } => {
                 let base = head.map(|head| Base { head, sum: record.sum });

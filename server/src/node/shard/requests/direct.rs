@@ -13,15 +13,16 @@ use coronet_probe::{Bug, Promotion, seeded};
 use coronet_ring::consensus::{Decider, DirectEffect};
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::quorum::AckSummary;
-use coronet_ring::rpc::operation::Verdict;
+use coronet_ring::rpc::operation::{Operation, Verdict};
 use coronet_ring::rpc::register::{Content, Register};
 use coronet_ring::rpc::step::StoreRole;
 use coronet_ring::rpc::{CoordinationError, Durability};
-use coronet_ring::{Actor, ObjectRef, key_hash};
+use coronet_ring::{Actor, Dot, ObjectRef, key_hash};
 use futures_util::future::select;
 
 use crate::node::message::{
-    Arena, ClientReply, ConsensusRequest, DirectRound, DirectStep, MAX_RECORD_BYTES,
+    Arena, ClientReply, ConsensusRequest, DirectRound, DirectStep, Inquiry, MAX_RECORD_BYTES,
+    ReplyDetail,
 };
 use crate::node::shard::context::{Context, READ_FAILOVER_DELAY};
 use crate::node::shard::engine_key::build_engine_key;
@@ -29,7 +30,7 @@ use crate::node::shard::store::{
     BatchOptions, Logging, LoneVerdict, ObjectWrite, OpenKeyspace, RegisterId, RegisterUpdate,
     Store, is_worn,
 };
-use crate::node::{CoreMessage, NodeEnv, to_nanos};
+use crate::node::{CoreMessage, NodeEnv, to_micros, to_nanos};
 
 /// Why a write is not decided now.
 enum Obstacle {
@@ -64,13 +65,12 @@ impl<E: NodeEnv> DirectRounds<E> {
         }
     }
 
-    pub(super) fn start_write(
+    pub(super) fn start(
         self: &Rc<Self>,
         request: ConsensusRequest,
         keyspace: &Rc<OpenKeyspace<E>>,
-        now: Nanos,
     ) {
-        match self.decide(&request, keyspace, now) {
+        match self.decide(&request, keyspace, self.context.env().now()) {
             Ok(decided) => self.start_round(request, keyspace, decided),
             Err(Obstacle::NeedsProposer) => self.start_proposer(request),
             Err(Obstacle::Disk) => {
@@ -82,16 +82,64 @@ impl<E: NodeEnv> DirectRounds<E> {
         }
     }
 
-    /// Takes over a round that the control core has given up.
-    pub(super) fn resume_write(&self, round: &DirectRound, is_in_doubt: bool) {
-        let has_lost_attempt = is_in_doubt && !seeded(Bug::DirectAttemptForgotten);
-        let request = ConsensusRequest { has_lost_attempt, ..round.request.clone() };
-        if let Some(keyspace) = self.store.keyspaces().get(request.keyspace) {
+    /// Takes over a round that the control core has given up. `proposal` is set if a replica may hold it.
+    pub(super) fn resume(&self, round: &DirectRound, proposal: Option<&[u8]>) {
+        let (request, now) = (round.request.clone(), self.context.env().now());
+        if request.operation.write.is_some()
+            && let Some(keyspace) = self.store.keyspaces().get(request.keyspace)
+        {
             let id = RegisterId::of_leaf(&keyspace, request.leaf);
-            self.store.competition().take_round(id, round.ballot);
-            self.store.competition().record_collision(id, self.context.env().now());
+            self.store.competition().end_round(id, round.ballot);
+            self.store.competition().record_collision(id, now);
         }
-        self.start_proposer(request);
+        let Some(proposal) = proposal.filter(|_| !seeded(Bug::DirectAttemptForgotten)) else {
+            return self.start_proposer(request);
+        };
+        let write = ConsensusRequest { has_lost_attempt: true, ..request };
+        let (Some(client), Some(&actor), Ok(proposal)) =
+            (&write.client, self.actor.get(), ObjectRef::skim(proposal))
+        else {
+            return self.start_proposer(write);
+        };
+        let client = ClientReply::without_values(client.reply.clone());
+        let read = ConsensusRequest {
+            client: None,
+            key: write.key.clone(),
+            deadline: to_micros(now).midpoint(write.deadline),
+            operation: Operation { n: write.operation.n, ..Operation::default() },
+            has_lost_attempt: false,
+            ..write
+        };
+        // Without a new dot, as after a restore, no object has this counter.
+        let dot = Dot::new(actor, proposal.highest(actor).max(round.ballot));
+        let detail =
+            ReplyDetail::Inquiry(Box::new(Inquiry { write, verdict: round.verdict.clone(), dot }));
+        self.start_proposer(ConsensusRequest {
+            client: Some(Box::new(ClientReply { detail, ..client })),
+            ..read
+        });
+    }
+
+    /// Returns the outcome of the write if the inquiry has found it applied. Otherwise a proposer gets it.
+    pub(super) fn end_inquiry(
+        &self,
+        inquiry: &Inquiry,
+        outcome: RequestOutcome,
+    ) -> Option<RequestOutcome> {
+        let Inquiry { write, verdict, dot } = inquiry;
+        let mut is_buried = false;
+        if let RequestOutcome::Decided { verdict: read, acks } = outcome
+            && let Ok(current) =
+                read.found.as_deref().map_or(Ok(ObjectRef::default()), ObjectRef::decode)
+        {
+            if current.highest(dot.actor) == dot.counter {
+                return Some(RequestOutcome::Decided { verdict: Box::new(verdict.clone()), acks });
+            }
+            // A later round of the actor hides what became of this one.
+            is_buried = current.highest(dot.actor) < dot.counter;
+        }
+        self.start_proposer(ConsensusRequest { has_lost_attempt: !is_buried, ..write.clone() });
+        None
     }
 
     pub(super) fn start_proposer(&self, request: ConsensusRequest) {
@@ -134,19 +182,21 @@ impl<E: NodeEnv> DirectRounds<E> {
     ) -> Option<bool> {
         let (store, sets) = (&*self.store, self.context.replica_sets());
         let set = sets.get(request.leaf, keyspace.replication());
-        let is_eligible =
-            request.client.as_ref().is_some_and(|it| self.context.has_fast_path(&it.reply))
-                && request.operation.can_be_direct(&set)
-                && request.operation.estimate_bytes() <= MAX_RECORD_BYTES
-                && now < to_nanos(request.deadline)
-                && sets.contains_me(&set)
-                && sets.find_exclusion().is_none()
-                && !(sets.view().is_overloaded || self.context.is_draining())
-                && !store.is_incomplete(request.leaf.partition, keyspace)
-                && store.registers().has_tree()
-                && store.competition().has_room()
-                && store.engine().check_writable().is_ok()
-                && !Promotion::is_forced(|| self.context.env().random());
+        let is_eligible = request
+            .client
+            .as_ref()
+            .map_or(set.replicas.len() > 1, |it| self.context.has_fast_path(&it.reply))
+            && request.operation.can_be_direct(&set)
+            && request.operation.estimate_bytes() <= MAX_RECORD_BYTES
+            && now < to_nanos(request.deadline)
+            && sets.contains_me(&set)
+            && sets.find_exclusion().is_none()
+            && !(sets.view().is_overloaded || self.context.is_draining())
+            && !store.is_incomplete(request.leaf.partition, keyspace)
+            && store.registers().has_tree()
+            && store.competition().has_room()
+            && store.engine().check_writable().is_ok()
+            && !Promotion::is_forced(|| self.context.env().random());
         is_eligible.then_some(set.replicas.len() == 1)
     }
 
@@ -162,7 +212,10 @@ impl<E: NodeEnv> DirectRounds<E> {
         let engine_key = &build_engine_key(request.leaf.partition, &request.key);
         if competition.find_round(id).is_some() || store.doubts().is_open(keyspace.id, &request.key)
         {
-            competition.record_collision(id, now);
+            if request.operation.write.is_some() {
+                competition.record_collision(id, now);
+            }
+            return Err(Obstacle::NeedsProposer);
         }
         if competition.is_contended(id, now)
             || competition.is_prepared(id, now)
@@ -178,12 +231,10 @@ impl<E: NodeEnv> DirectRounds<E> {
         if !is_alone && !registers.is_durable(id) {
             return Err(Obstacle::Disk);
         }
-        let register = registers.read_cached(id, |stored| {
-            stored.map_or_else(|| Some(Register::default()), Register::decode)
-        });
-        let register =
-            register.ok_or(Obstacle::Disk)?.filter(|it| it.content == Content::Committed);
-        let mut register = register.ok_or(Obstacle::NeedsProposer)?;
+        let mut register = registers.find_latest(id).ok_or(Obstacle::Disk)?;
+        if register.content != Content::Committed {
+            return Err(Obstacle::NeedsProposer);
+        }
         let decider = Decider {
             actor: *self.actor.get_or_init(|| Actor(self.context.env().random())),
             ballot,
@@ -203,10 +254,7 @@ impl<E: NodeEnv> DirectRounds<E> {
         });
         let ((verdict, effect), replaced) = match read {
             Ok(CachedRead::Done(Some(decision))) => decision,
-            // A proposer may do with the head of a large value.
-            Ok(CachedRead::NeedsIo(_)) if !keyspace.tree.can_have_heads() => {
-                return Err(Obstacle::Disk);
-            }
+            Ok(CachedRead::NeedsIo(_)) => return Err(Obstacle::Disk),
             _ => return Err(Obstacle::NeedsProposer),
         };
         if let DirectEffect::Write { object, .. } = &effect {
@@ -240,12 +288,13 @@ impl<E: NodeEnv> DirectRounds<E> {
             ballot,
             step,
         };
-        let (partition, id) = (request.leaf.partition, RegisterId::of_leaf(keyspace, request.leaf));
+        let (control, id) =
+            (self.context.find_proposer(&request), RegisterId::of_leaf(keyspace, request.leaf));
         let (object, premise, base, is_extension) = match effect {
             DirectEffect::Read { head } => {
                 return self
                     .context
-                    .send_round(partition, |_| to_round(request, 0, DirectStep::Confirm { head }));
+                    .send_round(control, |_| to_round(request, 0, DirectStep::Confirm { head }));
             }
             DirectEffect::Write { object, premise, base, is_extension } => {
                 (object, premise, base, is_extension)
@@ -263,13 +312,13 @@ impl<E: NodeEnv> DirectRounds<E> {
             to_round(request, register.ballot, DirectStep::Propose { proposal, base })
         };
         if !is_extension {
-            return self.context.send_round(partition, build);
+            return self.context.send_round(control, build);
         }
         let rounds = Rc::clone(self);
         self.context.env().spawn(TaskClass::Foreground, async move {
             match rounds.store.engine().sync_wal().await {
-                Ok(()) => rounds.context.send_round(partition, build),
-                Err(_) => rounds.resume_write(&build(&mut Arena::default()), false),
+                Ok(()) => rounds.context.send_round(control, build),
+                Err(_) => rounds.resume(&build(&mut Arena::default()), None),
             }
         });
     }

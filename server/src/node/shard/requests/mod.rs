@@ -41,7 +41,7 @@ use coronet_ring::KeyspaceId;
 
 use crate::node::NodeEnv;
 use crate::node::counters::count;
-use crate::node::message::KeyReads;
+use crate::node::message::{ConsensusRequest, KeyReads};
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::Context;
 use crate::node::shard::error::RequestError;
@@ -140,6 +140,14 @@ impl<E: NodeEnv> Requests<E> {
         for reply in self.writes.backlog().take_late_writes(now).iter().chain(&reads) {
             count(&self.context.counters().requests_shed);
             self.connections.send_error(reply, &RequestError::overloaded());
+        }
+    }
+
+    pub fn decide_forwarded(&self, request: ConsensusRequest) {
+        let keyspace = self.store.keyspaces().get(request.keyspace);
+        match keyspace.filter(|it| it.n == request.operation.n) {
+            Some(keyspace) => self.router.direct().start(request, &keyspace),
+            None => self.router.direct().start_proposer(request),
         }
     }
 

@@ -5,6 +5,7 @@ use coronet_net::{ErrorCode, Status};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::quorum::AckSummary;
+use coronet_ring::rpc::register::RegisterRef;
 use coronet_ring::rpc::{CoordinationError, ReplicaError, strip_note};
 
 use super::Requests;
@@ -13,8 +14,7 @@ use super::verdict::{describe_failure, interpret_verdict};
 use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::message::{
-    ClientReply, DirectRound, FastOperation, FastRequest, ReplyDetail, RoundNews, Sequel, Ticket,
-    Waiter,
+    ClientReply, FastOperation, FastRequest, ReplyDetail, RoundNews, Sequel, Ticket, Waiter,
 };
 use crate::node::request::Order;
 use crate::node::shard::completion::{Completion, FoundObject, Success};
@@ -23,6 +23,15 @@ use crate::node::shard::store::{ClientAck, LoneVerdict};
 
 impl<E: NodeEnv> Requests<E> {
     pub fn on_outcome(&self, client: &ClientReply, outcome: RequestOutcome) {
+        if let ReplyDetail::Inquiry(inquiry) = &client.detail {
+            let applied = self.router.direct().end_inquiry(inquiry, outcome);
+            return inquiry
+                .write
+                .client
+                .iter()
+                .zip(applied)
+                .for_each(|(it, outcome)| self.on_outcome(it, outcome));
+        }
         if let ReplyDetail::Sequel(sequel, request) = &client.detail
             && let Some(order) = choose_next_order(*sequel, &outcome)
         {
@@ -106,7 +115,8 @@ impl<E: NodeEnv> Requests<E> {
         }
     }
 
-    pub fn on_round_news(&self, round: &DirectRound, news: RoundNews) {
+    pub fn on_round_news(&self, ticket: &Ticket, news: RoundNews) {
+        let round = ticket.round();
         match (news, &round.request.client) {
             (RoundNews::Decided(acks), Some(client)) => {
                 self.on_outcome(
@@ -116,9 +126,10 @@ impl<E: NodeEnv> Requests<E> {
             }
             (RoundNews::Decided(_), None) => {}
             (RoundNews::Outbid(ballot), _) => self.store.registers().observe_ballot(ballot),
-            (RoundNews::Abandoned { is_in_doubt }, _) => {
-                self.router.direct().resume_write(round, is_in_doubt)
-            }
+            (RoundNews::Abandoned { is_in_doubt }, _) => self.router.direct().resume(
+                round,
+                ticket.find_proposal().and_then(RegisterRef::find_proposal).filter(|_| is_in_doubt),
+            ),
         }
     }
 

@@ -299,6 +299,30 @@ impl<E: NodeEnv> Reads<E> {
         true
     }
 
+    /// [`Self::try_fast_path`] for an ordered read of any size. The caller retains the copy for its reply.
+    fn confirm_head(
+        &self,
+        target: &KeyTarget<'_, E>,
+        get: &GetRequest,
+        selection: &[u8],
+        copy: &[u8],
+    ) -> bool {
+        let now = self.store.engine().wall_micros() / 1000;
+        let Some(head) = find_head_to_confirm(Some(copy), now) else { return false };
+        self.router.start_fast_request(target, |batch| {
+            let (copy, selection) =
+                (Some(batch.arena.push(&[])), Some(batch.arena.push(selection)));
+            FastOperation::Get(FastGet {
+                request: get.clone(),
+                copy,
+                head,
+                selection,
+                tested_at: Some(now),
+            })
+        });
+        true
+    }
+
     /// This node's copy of a key, if it is in memory. "Busy" if the core `to` has no room for it.
     pub(super) fn read_cached_copy(
         &self,

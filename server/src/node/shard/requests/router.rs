@@ -96,7 +96,7 @@ impl<E: NodeEnv> Router<E> {
         }
     }
 
-    pub(super) fn direct(&self) -> &DirectRounds<E> {
+    pub(super) fn direct(&self) -> &Rc<DirectRounds<E>> {
         &self.direct
     }
 
@@ -250,11 +250,12 @@ impl<E: NodeEnv> Router<E> {
             key: key.key.to_vec(),
             deadline,
             operation: operation::Operation { n: keyspace.n, purpose, write },
+            forwarded_as: None,
             has_lost_attempt: false,
             highest_ballot: 0,
         };
         match is_write {
-            true => self.direct.start_write(request, keyspace, self.context.env().now()),
+            true => self.direct.start(request, keyspace),
             false => self.direct.start_proposer(request),
         }
     }

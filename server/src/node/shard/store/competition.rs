@@ -1,8 +1,9 @@
 //! What a core knows of the rounds that compete for a leaf, so that direct rounds keep out of their way.
 //!
-//! Only [`Competition::take_round`] matters for safety. The rest saves collisions.
+//! The running rounds and the listings matter for safety. The marks only save collisions.
 
 use std::cell::{Cell, RefCell};
+use std::collections::hash_map::Entry;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
@@ -38,11 +39,16 @@ pub(in crate::node::shard) struct Competition {
     /// The direct rounds of this core that it has not voted for yet.
     running: RefCell<Map<RegisterId, Running>>,
     marks: Vec<Cell<Mark>>,
+    listings: Cell<u64>,
 }
 
 impl Competition {
     pub(super) fn new() -> Self {
-        Competition { running: RefCell::new(new_map()), marks: vec![Cell::default(); MARKS] }
+        Competition {
+            running: RefCell::new(new_map()),
+            marks: vec![Cell::default(); MARKS],
+            listings: Cell::new(0),
+        }
     }
 
     pub fn has_room(&self) -> bool {
@@ -57,16 +63,24 @@ impl Competition {
         self.running.borrow().get(&id).map(|round| round.ballot)
     }
 
-    /// Ends a round. False if this replica must no longer vote for it.
-    pub fn take_round(&self, id: RegisterId, ballot: Ballot) -> bool {
-        let mut running = self.running.borrow_mut();
-        running.get(&id).is_some_and(|it| it.ballot == ballot) && running.remove(&id).is_some()
+    /// This replica will no longer vote for the round.
+    pub fn end_round(&self, id: RegisterId, ballot: Ballot) {
+        if let Entry::Occupied(round) = self.running.borrow_mut().entry(id)
+            && round.get().ballot == ballot
+        {
+            round.remove();
+        }
     }
 
     /// A replica that asks for the registers may have lost its disk, and with it the record of such a
     /// round. It would find no trace of a later vote.
-    pub(super) fn end_rounds_of(&self, partition: PartitionId) {
+    pub(super) fn record_listing(&self, partition: PartitionId) {
+        self.listings.update(|count| count + 1);
         self.running.borrow_mut().retain(|id, _| id.partition != partition);
+    }
+
+    pub fn count_listings(&self) -> u64 {
+        self.listings.get()
     }
 
     pub(super) fn tick(&self, now: Nanos) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use coronet_lsm::Seq;
 use coronet_lsm::env::Nanos;
 use coronet_ring::rpc::register::Ballot;
-use coronet_ring::{KeyspaceId, PartitionId, key_hash};
+use coronet_ring::{Cycle, KeyspaceId, PartitionId, key_hash};
 use smallvec::SmallVec;
 
 use super::registers::RegisterId;
@@ -34,6 +34,8 @@ struct Doubt {
     written: Ballot,
     visible: Ballot,
     has_note: bool,
+    /// That of the last record that was held.
+    held_in: Option<Cycle>,
     /// The write by which this replica chooses an object.
     choice: Seq,
     is_awaited: bool,
@@ -125,6 +127,12 @@ impl Doubts {
             && self.by_key.borrow().get(&name_key(keyspace, key)).is_some_and(Doubt::is_open)
     }
 
+    /// Whether a round would have to drop a held record as outdated once this cycle ends.
+    pub fn must_prolong(&self, cycle: Cycle) -> bool {
+        let all = self.by_key.borrow();
+        all.values().any(|it| it.is_open() && it.held_in.is_some_and(|held| held.0 + 1 == cycle.0))
+    }
+
     /// The last write by which this replica has chosen an object of the key.
     pub(super) fn find_choice(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<Seq> {
         Some(self.by_key.borrow().get(&name_key(keyspace, key))?.choice)
@@ -156,6 +164,7 @@ impl Doubts {
             written: 0,
             visible: 0,
             has_note: false,
+            held_in: None,
             choice: Seq(0),
             is_awaited: false,
             began_at: now,
@@ -164,7 +173,7 @@ impl Doubts {
         self.has_any.set(true);
         doubt.ballot = doubt.ballot.max(ballot);
         match change {
-            DoubtChange::Held => {}
+            DoubtChange::Held(cycle) => doubt.held_in = Some(cycle),
             DoubtChange::Noted => doubt.has_note = true,
             DoubtChange::Chosen { seq, is_choice } => {
                 (doubt.written, doubt.began_at) = (doubt.written.max(ballot), now);
@@ -222,7 +231,7 @@ impl Doubts {
 
 #[derive(Clone, Copy)]
 pub(super) enum DoubtChange {
-    Held,
+    Held(Cycle),
     Noted,
     /// A chosen object is written. Reads wait for it even if nothing was held, or they would differ.
     Chosen {

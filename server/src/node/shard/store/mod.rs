@@ -12,6 +12,7 @@
 
 mod client_data;
 mod commits;
+mod committed;
 mod competition;
 mod disk_watch;
 mod dots;
@@ -66,7 +67,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_lsm::{Engine, WriteBatch};
+use coronet_lsm::{Engine, Millis, WriteBatch};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::region::message::KeyPage;
 use coronet_ring::rpc::ReplicaError;
@@ -78,7 +79,7 @@ use crate::node::message::ClusterTime;
 use crate::node::monitor::CoreCondition;
 use crate::node::overload::transit::WaitingReads;
 use crate::node::shard::context::Context;
-use crate::node::shard::engine_key::to_partition;
+use crate::node::shard::engine_key::{to_partition, to_user_key};
 use commits::CommitQueue;
 use competition::Competition;
 use disk_watch::DiskWatch;
@@ -100,6 +101,8 @@ const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A partition that is written without a pause for 5,000 polls (at least 5 s), or whose writes do
 /// not commit, is left for the next round.
 const MAX_COMMIT_POLLS: usize = 5000;
+/// A slower ordered read of an absent key takes a round.
+const PURGE_DELAY: Millis = Millis(3000);
 
 pub(super) struct Store<E: NodeEnv> {
     context: Rc<Context<E>>,
@@ -139,6 +142,7 @@ impl<E: NodeEnv> Store<E> {
         let engine =
             Engine::open(env.clone(), dir, formats::to_opening_options(&config.engine)).await?;
         engine.keep_expired_for(CONFIRMATION_TIMEOUT);
+        engine.set_purge_delay(PURGE_DELAY);
         // The keyspace of the hints is created last, so it shows that the engine has been in use.
         let is_engine_lost = !config.is_new_node && engine.keyspace(HINTS).is_err();
         let own = context.own_partitions();
@@ -285,6 +289,17 @@ impl<E: NodeEnv> Store<E> {
 
     pub fn competition(&self) -> &Competition {
         self.registers.competition()
+    }
+
+    /// Whether this replica's part in an ordered read of `since`, in milliseconds, may be "absent".
+    pub fn confirm_absence(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        engine_key: &[u8],
+        since: u64,
+    ) -> bool {
+        keyspace.tree.writable().is_absent_since(engine_key, Millis(since))
+            && !self.doubts().is_open(keyspace.id, to_user_key(engine_key))
     }
 
     /// Reads what a direct round compares into the cache. After a failure, that finds it missing.

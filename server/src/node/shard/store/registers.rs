@@ -24,6 +24,7 @@ use coronet_ring::{KeyspaceId, ObjectRef, PartitionId, Subpartition};
 use futures_util::lock::Mutex;
 use smallvec::SmallVec;
 
+use super::committed::CommittedBallots;
 use super::competition::Competition;
 use super::doubts::{DoubtChange, Doubts, name_key};
 use super::keyspaces::{Keyspaces, OpenKeyspace};
@@ -73,6 +74,11 @@ impl RegisterId {
     pub fn is_dropped<E: NodeEnv>(self, keyspaces: &Keyspaces<E>) -> bool {
         keyspaces.is_dropped(self.keyspace)
             || keyspaces.get(self.keyspace).is_some_and(|it| it.generation > self.generation)
+    }
+
+    /// The first register of the partition, and the place of this one.
+    pub(super) fn split_leaf(self) -> (Self, usize) {
+        (RegisterId { leaf: 0, ..self }, self.leaf.into())
     }
 
     pub(super) fn to_slot(self) -> usize {
@@ -158,6 +164,7 @@ pub(in crate::node::shard) struct Registers<E: NodeEnv> {
     /// By [slot](to_change_slot), the last write that a promise must await: of a register, a copy or a ceiling.
     last_changes: Box<[Cell<Seq>; CHANGE_SLOTS]>,
     open: RefCell<Map<RegisterId, Open>>,
+    committed: CommittedBallots,
     doubts: Doubts,
     competition: Competition,
     /// Reused for small registers.
@@ -183,6 +190,7 @@ impl<E: NodeEnv> Registers<E> {
             writes: vec![Cell::new(0); LEAVES],
             last_changes: Box::new(std::array::from_fn(|_| Cell::new(Seq(0)))),
             open: RefCell::new(new_map()),
+            committed: CommittedBallots::new(),
             doubts: Doubts::new(),
             competition: Competition::new(),
             batch: Cell::default(),
@@ -207,11 +215,13 @@ impl<E: NodeEnv> Registers<E> {
                 .zip(RegisterRef::decode(value))
                 .ok_or(ReplicaError::Corrupt)?;
             *partition = id.partition.0;
-            if register.content() != Content::Committed {
+            if register.content() == Content::Committed {
+                self.committed.record(id, Some(register));
+            } else {
                 let name = name_key(id.keyspace, register.key);
                 let change = match register.content() {
                     _ if seeded(Bug::RestartEndsDoubt) => None,
-                    Content::Held { .. } => Some(DoubtChange::Held),
+                    Content::Held { cycle, .. } => Some(DoubtChange::Held(cycle)),
                     Content::Noted => Some(DoubtChange::Noted),
                     _ => None,
                 };
@@ -266,12 +276,8 @@ impl<E: NodeEnv> Registers<E> {
 
     /// Makes the steps on these leaves, which follow at once, faster.
     pub fn prefetch(&self, keyspace: &OpenKeyspace<E>, leaves: &[Subpartition]) {
-        let Some(tree) = self.tree.get() else { return };
         let promises = self.promises.borrow();
         leaves.iter().for_each(|leaf| promises.prefetch(keyspace.id, *leaf));
-        let ids = leaves.iter().map(|leaf| RegisterId::of_leaf(keyspace, *leaf).encode());
-        let ids: SmallVec<_, 16> = ids.collect();
-        tree.prefetch_ends(&ids.iter().map(|id| &id[..]).collect::<SmallVec<_, 16>>());
     }
 
     /// Returns the previous promise. The new one is durable with the next sync of the WAL.
@@ -306,7 +312,7 @@ impl<E: NodeEnv> Registers<E> {
     }
 
     #[inline]
-    pub fn find_last_change(&self, leaf: Subpartition) -> Seq {
+    pub(super) fn find_last_change(&self, leaf: Subpartition) -> Seq {
         self.last_changes[to_change_slot(leaf.partition, leaf.first_leaf())].get()
     }
 
@@ -323,18 +329,23 @@ impl<E: NodeEnv> Registers<E> {
     }
 
     /// `None` unless the register is in memory. Includes a write that is not durable yet.
-    pub fn read_cached<T>(
-        &self,
-        id: RegisterId,
-        read: impl FnOnce(Option<&[u8]>) -> T,
-    ) -> Option<T> {
+    fn read_cached<T>(&self, id: RegisterId, read: impl FnOnce(Option<&[u8]>) -> T) -> Option<T> {
         match self.tree.get()?.get_latest_cached(&id.encode(), read).ok()? {
             CachedRead::Done(result) => Some(result),
             CachedRead::NeedsIo(_) => None,
         }
     }
 
+    /// [`Self::read_cached`] for a direct round, which does not need the key of a committed register.
+    pub fn find_latest(&self, id: RegisterId) -> Option<Register> {
+        let known = self.committed.find(id).map(Register::new_bare);
+        known.or_else(|| self.read_cached(id, decode)?.ok())
+    }
+
     pub(super) async fn load(&self, id: RegisterId) -> Result<()> {
+        if self.committed.find(id).is_some() {
+            return Ok(());
+        }
         convert(self.tree()?.get_with(&id.encode(), |_| ()).await)
     }
 
@@ -363,13 +374,11 @@ impl<E: NodeEnv> Registers<E> {
         role: StoreRole,
     ) -> RegisterUpdate<'a> {
         let ballot = register.ballot;
-        let is_lower = |stored: Option<&[u8]>| {
-            stored.is_none_or(|it| RegisterRef::decode(it).is_some_and(|it| it.ballot <= ballot))
-        };
-        let leaf = Subpartition::of_key(id.partition, register.key);
         let is_overtaken = role == StoreRole::Release
-            && !self.promise(id.keyspace, leaf, ballot).is_ok_and(|promised| promised <= ballot)
-            && self.read_cached(id, is_lower) != Some(true);
+            && !self
+                .promise(id.keyspace, Subpartition::of_key(id.partition, register.key), ballot)
+                .is_ok_and(|promised| promised <= ballot)
+            && self.find_latest(id).is_none_or(|it| it.ballot > ballot);
         RegisterUpdate { is_overtaken, ..RegisterUpdate::new(id, register, role) }
     }
 
@@ -429,6 +438,7 @@ impl<E: NodeEnv> Registers<E> {
         let now = self.context.env().now();
         if !is_overtaken {
             self.writes[usize::from(id.leaf)].update(|count| count + 1);
+            self.committed.record(id, Some(register));
             let before = match register.find_proposal() {
                 Some(_) => self
                     .open
@@ -444,9 +454,9 @@ impl<E: NodeEnv> Registers<E> {
                 .into_iter()
                 .for_each(|it| self.doubts.mark_noted(it));
         }
-        let change = match role {
-            StoreRole::Vote if register.is_held() => DoubtChange::Held,
-            StoreRole::Vote => return,
+        let change = match (role, register.content()) {
+            (_, Content::Held { cycle, .. }) => DoubtChange::Held(cycle),
+            (StoreRole::Vote, _) => return,
             _ => DoubtChange::Chosen { seq: commit.seq(), is_choice: role == StoreRole::Choice },
         };
         self.doubts.raise((name, register.ballot), (id, register.key), change, now);
@@ -481,6 +491,7 @@ impl<E: NodeEnv> Registers<E> {
 
     pub fn delete(&self, id: RegisterId) -> Result<()> {
         self.delete_entry(&id.encode())?;
+        self.committed.record(id, None);
         self.mark_closed(id);
         Ok(())
     }
@@ -505,6 +516,7 @@ impl<E: NodeEnv> Registers<E> {
 
     /// Deletes the registers and notes of dropped keyspaces.
     pub async fn scan_all(&self, keyspaces: &Keyspaces<E>) -> Result<()> {
+        self.committed.retain(|id| !id.is_dropped(keyspaces));
         let mut scan = convert(self.tree()?.scan(ScanRange::default()).await)?;
         while let Some((key, _)) = convert(scan.next().await)? {
             let id = RegisterId::decode(&key).ok_or(ReplicaError::Corrupt)?;
@@ -524,7 +536,7 @@ impl<E: NodeEnv> Registers<E> {
         partition: PartitionId,
         leaf: u8,
     ) -> Result<RegisterPage> {
-        self.competition.end_rounds_of(partition);
+        self.competition.record_listing(partition);
         let mut page = RegisterPage::default();
         if let Some(tree) = self.tree.get() {
             convert(self.engine.sync_wal().await)?;
@@ -566,6 +578,9 @@ impl<E: NodeEnv> Registers<E> {
                     register.encode().decode(),
                     StoreRole::Vote,
                 ))?);
+            } else if matches!(register.content, Content::Held { .. }) {
+                // The newer register need not have its object.
+                self.write_note(id, &register.key, register.ballot)?;
             }
         }
         convert(self.engine.sync_wal().await)

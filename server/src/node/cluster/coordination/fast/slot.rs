@@ -101,7 +101,10 @@ impl Slot {
         let mut record =
             build_record(&self.ticket, self.topology, compute_timeout_micros(deadline, now));
         let own_id = record.rpc_id;
-        record.sum = if let FastOperation::Put(put) = operation { put.base_sum } else { None };
+        record.sum = match operation {
+            FastOperation::Put(put) => put.base_sum,
+            FastOperation::Get(get) => get.tested_at.filter(|_| get.copy.is_none()),
+        };
         for position in positions {
             let peer = &self.replicas.replicas[position];
             record.rpc_id = own_id + position as u64;

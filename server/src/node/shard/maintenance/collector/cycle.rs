@@ -28,6 +28,10 @@ impl<E: NodeEnv> Collector<E> {
             index.record_disturbance();
             return Ok(false);
         }
+        // The write of such a record may have its reply, and be in no copy.
+        if self.store.doubts().must_prolong(index.horizon().cycle) {
+            return Ok(false);
+        }
         // After an error timestamps decide for one more cycle.
         let _ = self.store.collected().update_recording();
         // After an error the records stay until the next cycle.

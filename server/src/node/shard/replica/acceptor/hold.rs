@@ -1,6 +1,7 @@
 //! Compares the proposal of a direct round with this replica's state, and holds it.
 
 use coronet_lsm::CachedRead;
+use coronet_probe::{Mark, mark};
 use coronet_ring::rpc::register::RegisterRef;
 use coronet_ring::rpc::step::{EncodedStep, Premise, Step, StoreRole};
 use coronet_ring::rpc::{ReplicaError, Reply};
@@ -17,11 +18,14 @@ impl<E: NodeEnv> Acceptor<E> {
             return self.conclude(id, register, fits);
         }
         let step = EncodedStep::from(Step::Propose { register, premise });
+        let listings = self.store.competition().count_listings();
         self.spawn(async move |acceptor| {
             let Step::Propose { register, .. } = step.decode() else { return };
             acceptor.store.load_for_round(&acceptor.keyspace, id, &engine_key).await;
             let compare = || acceptor.compare(id, &engine_key, premise);
-            let fits = acceptor.check_vote().is_ok()
+            // The sender may have lost its disk, and its rebuild has found no trace of this ballot.
+            let fits = acceptor.store.competition().count_listings() == listings
+                && acceptor.check_vote().is_ok()
                 && acceptor.keyspace.tree.repeat_reads(compare) == Some(true);
             acceptor.conclude(id, register, fits);
         });
@@ -36,7 +40,7 @@ impl<E: NodeEnv> Acceptor<E> {
         if competition.find_round(id).is_some()
             || competition.is_prepared(id, store.context().env().now())
             || !premise.fits_time(clock, store.garbage().stable_point())
-            || !store.registers().read_cached(id, |stored| premise.fits_register(stored))?
+            || !premise.fits_register(&store.registers().find_latest(id)?)
         {
             return Some(false);
         }
@@ -44,7 +48,10 @@ impl<E: NodeEnv> Acceptor<E> {
             Ok(CachedRead::Done(fits)) => Some(fits),
             // Only a value without an expiry has a summary.
             Ok(CachedRead::NeedsIo(_)) => {
-                keyspace.confirm_head(engine_key, premise.head).then_some(true)
+                keyspace.confirm_head(engine_key, premise.head).then(|| {
+                    mark(Mark::ColdPromiseConfirms);
+                    true
+                })
             }
             Err(_) => Some(false),
         }

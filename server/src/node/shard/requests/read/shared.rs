@@ -83,7 +83,7 @@ impl<E: NodeEnv> Work for SharedRead<E> {
 
 struct RunningRead {
     task: u32,
-    /// The whole copy, while the fast path has only the excerpt of one of several members.
+    /// The whole copy, while the fast path has only its head, or the excerpt of one of several members.
     own_copy: Option<Vec<u8>>,
     expected_bytes: usize,
     started_at: Nanos,
@@ -241,9 +241,16 @@ impl<E: NodeEnv> Reads<E> {
             let mut is_fast = false;
             let to = || self.router.find_coordinator(key);
             own_copy = self.use_cached_copy(keyspace, key, to, |copy| {
-                is_fast = self.can_use_fast_path(&request, reply)
-                    && self.try_fast_path(&target, &request, client.selection(), copy);
-                copy.filter(|_| !is_fast || read.members.len() > 1).map(<[u8]>::to_vec)
+                let (can_be_fast, selection) =
+                    (self.can_use_fast_path(&request, reply), client.selection());
+                let is_in_batch =
+                    can_be_fast && self.try_fast_path(&target, &request, selection, copy);
+                let confirm = |copy| self.confirm_head(&target, &request, selection, copy);
+                is_fast = is_in_batch
+                    || (can_be_fast
+                        && reply.to.route.is_linearizable()
+                        && copy.is_some_and(confirm));
+                copy.filter(|_| !is_in_batch || read.members.len() > 1).map(<[u8]>::to_vec)
             })?;
             if is_fast {
                 return Ok(own_copy.flatten());
