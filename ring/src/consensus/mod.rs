@@ -14,7 +14,10 @@
 //! its ballot buries a proposal that it has not seen. The only replica of a key takes all steps of a
 //! write at once, under the lock of the key (`LoneRound`), so no plain write comes in between.
 //!
-//! A read that has not asked for a round only *looks*: equal copies in the promises of any majority end it.
+//! Among up to three replicas, most writes need no proposer: see `direct` and `relay`.
+//!
+//! A read that has not asked for a round only *looks*: equal copies in the promises of any majority end it,
+//! unless a replica has a doubt (`absence`).
 //!
 //! The operations that wait for a key share one round (`task`). It decides them in turn (`sequence`),
 //! each with its own dot, token and verdict, and stores the last object. Mutations in a row share their work (`group`).
@@ -25,15 +28,13 @@
 //! Writes that look at no value ask for the *heads* of the copies. If anything of a head would stay in
 //! the new object or reach a client, the round ends after its first step, and the next one reads values.
 //!
-//! Among three replicas, only the proposer's own accepts a write without a condition. The commit of
-//! another one is then its accept, too, and the own replica commits after it.
-//!
 //! Invariants: only a chosen object reaches a copy, where plain requests, repair and the feed find
 //! it. A register passes to another key only once a majority has merged its object. Registers are
 //! overwritten and never pruned; [`Promises`] only rise; a replica that gains or rebuilds a
 //! partition first takes over both (`handover`). Ballots are counters, not times.
 //!
-//! Decisions 0076 and 0087 have the reasons; `ring/tests/consensus_model.rs` checks a model of the protocol.
+//! Decisions 0076, 0087 and 0096 have the reasons. `ring/tests/consensus_model.rs` and
+//! `ring/tests/direct_model` check models of the protocol.
 
 mod absence;
 mod action;

@@ -4,8 +4,8 @@
 //! for other replicas: the coordinator, on the control core of some node, does.
 //!
 //! A request is decoded into a `Call`. It passes the `fence` and the other checks of `admission`; [`Replica`] then starts its
-//! handler. Writes run under the lock of their key (`write`, `take_over`). The component owns the
-//! these steps where they would change nothing. The `acceptor` has its own checks.
+//! handler. Writes run under the lock of their key (`write`, `take_over`). A request that meets a doubt
+//! waits in `parking` first. The `acceptor` has its own checks.
 //!
 //! Invariant: a copy that counts toward a quorum is never acknowledged without the hint for its
 //! key.
