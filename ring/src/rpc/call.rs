@@ -87,8 +87,8 @@ pub enum Call {
     Advertise(Box<Advertisement>),
     /// Likewise, with the texts of scripts, each as u32 and bytes.
     LoadScripts(Box<[u8]>),
-    /// The coordinator reaches no majority of the replicas. So this call does not wait for a held
-    /// record, which nobody could release.
+    /// A call that does not wait for a held record, which perhaps nobody could release: that of a
+    /// repair, or of a coordinator that reaches no majority of the replicas.
     Passing(Box<Call>),
     /// A call of a later release, or a malformed step. It is refused.
     Unknown,

@@ -250,6 +250,12 @@ impl<E: NodeEnv> Runner<E> {
             _ if has_copy => running.read_in,
             _ => own_cycle,
         };
+        // A merge counts toward no quorum, and the round that ends a doubt may need this transfer.
+        let request = if request.must_see_held_records() {
+            Call::Passing(Box::new(request))
+        } else {
+            request
+        };
         Some(OutgoingRequest {
             cycle,
             keyspace: running.keyspace,

@@ -53,7 +53,7 @@ impl<E: NodeEnv> Replica<E> {
         self.parked.borrow_mut().push(Parked { request, head, awaited, until });
     }
 
-    /// Hints and repairs have no deadline, and count toward no quorum.
+    /// Hints and read repairs have no deadline, and count toward no quorum.
     fn list_awaited(&self, request: &ShardRequest) -> Vec<Awaited> {
         let doubts = self.store.doubts();
         if request.deadline.is_none()
