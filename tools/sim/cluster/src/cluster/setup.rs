@@ -149,7 +149,6 @@ impl World {
         let mut history = new_history(&nemesis, normal_conditions);
         history.recorder = Some(Rc::clone(&recorder));
         history.hosts = nodes;
-        history.control_cores = count_control_cores(seed, 0).into();
         let write_time = match options.is_soak {
             true => soak::compute_max_duration(chaos_time, repair_interval),
             false => chaos_time,

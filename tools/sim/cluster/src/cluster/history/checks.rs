@@ -328,10 +328,10 @@ impl History {
         // A process takes a new actor when it starts, when its disk lost data, and when it deletes
         // leftovers: before and after a change of the topology, and as a fallback once per cycle.
         let fallbacks = self.hosts.saturating_sub(self.min_replicas().into());
-        // A deletion without a context is a round, and each control core has an actor for those.
+        // A deletion without a context is a round. Two cores of a process decide those of a key, each
+        // with an actor of its own: its data core and one control core.
         let has_round = self.writes_of(key).any(|(_, it)| it.is_delete && it.replaces);
-        let proposers =
-            usize::from(has_round) * self.control_cores * (self.hosts + self.process_ends.len());
+        let proposers = usize::from(has_round) * 2 * (self.hosts + self.process_ends.len());
         let max_actors = self.hosts * (1 + 2 * self.topology_changes)
             + fallbacks * self.cycles
             + self.process_ends.len()

@@ -193,8 +193,6 @@ pub struct History {
     /// Keys of the feed and the queue; they count in the sums of the default keyspace.
     pub other_keys: Vec<Vec<u8>>,
     pub hosts: usize,
-    /// Of the host that has the most.
-    pub control_cores: usize,
     /// Changes of the topology that were attempted.
     pub topology_changes: usize,
     pub(super) first_topology_change: Option<Nanos>,
