@@ -92,9 +92,10 @@ mod tests {
     #[test]
     fn ids_round_trip_and_differ_from_those_of_the_general_path() {
         let control = ControlId(15);
-        let own = FastId::Own { core: CoreId(2044), sequence: SEQUENCE_MASK, position: 15 };
+        let own = FastId::Own { core: CoreId(2043), sequence: SEQUENCE_MASK, position: 15 };
         let step = FastId::Step { request: REQUEST_MASK, number: u16::MAX };
-        for id in [own, step, FastId::Inbound { sequence: 0 }] {
+        let round = FastId::Round { sequence: SEQUENCE_MASK, position: 2, is_release: true };
+        for id in [own, step, round, FastId::Inbound { sequence: 0 }] {
             assert_eq!(FastId::decode(id.encode(control)), Some(id));
             assert_eq!(ControlId::of_rpc(id.encode(control)), control);
         }

@@ -10,14 +10,18 @@ use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::quorum::ReplicaSet;
 use coronet_ring::rpc::Reply;
 use coronet_ring::rpc::step::{StoreRole, write_commit};
-use coronet_ring::{Micros, NodeId, Replication};
+use coronet_ring::{Micros, NodeId, PartitionMap, Replication};
 
-use super::Coordination;
 use super::fast::Slab;
+use super::latency::Latencies;
+use super::requests::Coordinators;
 use super::rpc::{OutgoingRequest, build_merge_request};
-use crate::node::cluster::peers::compute_timeout_micros;
+use super::turns::Turns;
+use crate::node::cluster::peers::{Lanes, compute_timeout_micros};
 use crate::node::message::fast_id::FastId;
-use crate::node::message::{DataBatch, DirectStep, InboundRecord, RoundNews, Ticket};
+use crate::node::message::outbox::Outbox;
+use crate::node::message::{ControlBatch, DataBatch, DirectStep, InboundRecord, RoundNews, Ticket};
+use crate::node::replica_sets::ReplicaSets;
 use crate::node::{ControlId, NodeEnv, to_micros, to_nanos};
 
 /// Beyond it the oldest rounds end early: with hints, or at a proposer.
@@ -64,13 +68,36 @@ impl DirectRounds {
     }
 }
 
-impl<E: NodeEnv> Coordination<E> {
-    pub(super) fn start_direct_rounds(&mut self, batch: &Arc<DataBatch>) {
+/// What a round leaves to the owner of the coordinators.
+pub(super) enum Errand {
+    /// For the forwarder of the request with this id.
+    Reply(u64, RequestOutcome),
+    /// A replica lacks the object.
+    Hint(NodeId, Box<OutgoingRequest>),
+}
+
+/// The rounds of a core, with the parts of its coordination that they use.
+pub(super) struct RoundRunner<'a, E> {
+    pub direct: &'a mut DirectRounds,
+    pub env: &'a E,
+    pub me: NodeId,
+    pub partition_map: PartitionMap,
+    pub replica_sets: &'a ReplicaSets,
+    pub lanes: &'a mut Lanes,
+    pub outbox: &'a mut Outbox<ControlBatch>,
+    pub requests: &'a mut Coordinators,
+    pub turns: &'a mut Turns,
+    pub latencies: &'a mut Latencies,
+    pub errands: Vec<Errand>,
+}
+
+impl<E: NodeEnv> RoundRunner<'_, E> {
+    pub(super) fn start_rounds(&mut self, batch: &Arc<DataBatch>) {
         let now = self.env.now();
         self.requests.counters_mut().fast_requests += batch.rounds.len() as u64;
         for (index, round) in batch.rounds.iter().enumerate() {
             let request = &round.request;
-            self.turns.ballots(&self.env).observe(round.ballot);
+            self.turns.ballots(self.env).observe(round.ballot);
             let replicas = self
                 .replica_sets
                 .get(request.leaf, Replication::new(request.keyspace, request.operation.n));
@@ -102,7 +129,7 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     /// Without a reply, the replica will send none.
-    pub(super) fn on_round_reply(&mut self, from: NodeId, id: FastId, reply: Option<&Reply>) {
+    pub(super) fn on_reply(&mut self, from: NodeId, id: FastId, reply: Option<&Reply>) {
         let FastId::Round { sequence, position, is_release } = id else { return };
         let is_sender = |slot: &&mut RoundSlot| {
             slot.replicas.replicas.get(position).is_some_and(|it| it.node == from)
@@ -118,7 +145,7 @@ impl<E: NodeEnv> Coordination<E> {
         if let Some(&Reply::Outbid(ballot)) = reply {
             let owner = self.partition_map.core_of(round.request.leaf.partition);
             self.outbox
-                .open_batch(&self.env, owner)
+                .open_batch(self.env, owner)
                 .rounds
                 .push((slot.ticket.clone(), RoundNews::Outbid(ballot)));
         }
@@ -133,7 +160,7 @@ impl<E: NodeEnv> Coordination<E> {
         self.advance_round(sequence, now);
     }
 
-    pub(super) fn fail_direct_rounds(&mut self, node: NodeId) {
+    pub(super) fn on_link_lost(&mut self, node: NodeId) {
         for sequence in self.direct.list(|_| true) {
             let Some(slot) = self.direct.slab.get_mut(sequence) else { continue };
             if let Some(position) = slot.replicas.replicas.iter().position(|it| it.node == node) {
@@ -143,7 +170,7 @@ impl<E: NodeEnv> Coordination<E> {
         }
     }
 
-    pub(super) fn tick_direct_rounds(&mut self, now: Nanos) {
+    pub(super) fn tick(&mut self, now: Nanos) {
         if to_micros(now) < self.direct.next_due && !self.direct.slab.is_empty() {
             return;
         }
@@ -158,8 +185,10 @@ impl<E: NodeEnv> Coordination<E> {
             let is_reachable = current.has_majority()
                 && current.replicas.iter().all(|it| it.alive || !silent.contains(&it.node));
             slot.relay.tick(to_micros(now), is_reachable, &mut self.requests.budgets().hedge);
-            let started_at = slot.started_at;
-            silent.into_iter().for_each(|node| self.record_latency(node, started_at));
+            let waited = to_micros(now) - to_micros(slot.started_at);
+            for node in silent.into_iter().filter(|node| *node != self.me) {
+                self.latencies.record(node, waited);
+            }
             self.advance_round(sequence, now);
         }
         let dues = self.direct.slab.iter().map(|(_, slot)| slot.relay.due());
@@ -181,12 +210,12 @@ impl<E: NodeEnv> Coordination<E> {
                 }
                 Move::Reply(acks) if let Some(id) = request.forwarded_as => {
                     let verdict = Box::new(slot.ticket.round().verdict.clone());
-                    self.reply_to_client(id, RequestOutcome::Decided { verdict, acks });
+                    self.errands.push(Errand::Reply(id, RequestOutcome::Decided { verdict, acks }));
                 }
                 Move::Reply(acks) => {
                     let to = request.client.as_ref().map_or(owner, |client| client.address().core);
                     self.outbox
-                        .open_batch(&self.env, to)
+                        .open_batch(self.env, to)
                         .rounds
                         .push((slot.ticket.clone(), RoundNews::Decided(acks)));
                     self.requests.record_starts(1);
@@ -198,7 +227,7 @@ impl<E: NodeEnv> Coordination<E> {
                 }
                 Move::Abandon { is_in_doubt } => {
                     self.outbox
-                        .open_batch(&self.env, owner)
+                        .open_batch(self.env, owner)
                         .rounds
                         .push((slot.ticket.clone(), RoundNews::Abandoned { is_in_doubt }));
                     self.requests.counters_mut().promoted_requests += 1;
@@ -254,7 +283,7 @@ impl<E: NodeEnv> Coordination<E> {
         };
         if to == self.me {
             let batch =
-                self.outbox.open_batch(&self.env, self.partition_map.core_of(record.partition));
+                self.outbox.open_batch(self.env, self.partition_map.core_of(record.partition));
             let message = batch.arena.push_with(|into| record.write(into));
             return batch.records.push(InboundRecord { rpc_id: record.rpc_id, deadline, message });
         }
@@ -271,9 +300,9 @@ impl<E: NodeEnv> Coordination<E> {
     fn hint_round(&mut self, target: NodeId, ticket: &Ticket) {
         let round = ticket.round();
         if let Some(register) = ticket.find_proposal()
-            && let Some(object) = register.find_proposal().filter(|_| self.needs_hint(target))
+            && let Some(object) = register.find_proposal()
         {
-            self.store_hint(OutgoingRequest {
+            let hint = OutgoingRequest {
                 keyspace: round.request.keyspace,
                 partition: round.request.leaf.partition,
                 key: round.request.key.clone(),
@@ -283,7 +312,8 @@ impl<E: NodeEnv> Coordination<E> {
                     object.to_vec(),
                     (target != self.me).then_some(target),
                 ),
-            });
+            };
+            self.errands.push(Errand::Hint(target, Box::new(hint)));
         }
     }
 }

@@ -12,6 +12,7 @@ use coronet_ring::rpc::{Call, CoordinationError, ReplicaError, Reply};
 use coronet_ring::{NodeId, PartitionId, Replication};
 
 use super::Coordination;
+use super::direct::{Errand, RoundRunner};
 use super::explain::ExplainedTurn;
 use super::forwarders::Forwarder;
 use super::pending_rpc::RpcPurpose;
@@ -251,6 +252,31 @@ impl<E: NodeEnv> Coordination<E> {
             && self.is_placed()
     }
 
+    #[inline]
+    pub(super) fn run_direct_rounds(&mut self, run: impl FnOnce(&mut RoundRunner<'_, E>)) {
+        let mut rounds = RoundRunner {
+            direct: &mut self.direct,
+            env: &self.env,
+            me: self.me,
+            partition_map: self.partition_map,
+            replica_sets: &self.replica_sets,
+            lanes: &mut self.lanes,
+            outbox: &mut self.outbox,
+            requests: &mut self.requests,
+            turns: &mut self.turns,
+            latencies: &mut self.latencies,
+            errands: Vec::new(),
+        };
+        run(&mut rounds);
+        for errand in rounds.errands {
+            match errand {
+                Errand::Reply(id, outcome) => self.reply_to_client(id, outcome),
+                Errand::Hint(target, hint) if self.needs_hint(target) => self.store_hint(*hint),
+                Errand::Hint(..) => {}
+            }
+        }
+    }
+
     fn is_placed(&self) -> bool {
         let Some(topology) = self.replica_sets.topology() else { return false };
         let mut tables = std::iter::once(topology.table()).chain(topology.other_table());
@@ -283,7 +309,7 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     pub fn tick_requests(&mut self) {
-        self.tick_direct_rounds(self.env.now());
+        self.run_direct_rounds(|rounds| rounds.tick(rounds.env.now()));
         let now = to_micros(self.env.now());
         for rpc_id in self.fast_requests.list_due(now) {
             let hedges = &mut self.requests.budgets().hedge;

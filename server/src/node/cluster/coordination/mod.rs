@@ -342,7 +342,7 @@ impl<E: NodeEnv> Coordination<E> {
         self.events.push_back(CoordinationEvent::RpcsFailed(node));
         let abandoned = self.forwarders.drop_node(node);
         self.promote_all(self.fast_requests.list_awaiting(node));
-        self.fail_direct_rounds(node);
+        self.run_direct_rounds(|rounds| rounds.on_link_lost(node));
         let mut failed = self.requests.fail_rpcs(node);
         failed.extend(self.turns.list_holders());
         failed.sort_unstable();

@@ -209,7 +209,7 @@ impl<E: NodeEnv> Coordination<E> {
 
     fn on_step_reply(&mut self, from: NodeId, rpc_id: u64, reply: Reply) {
         if let Some(id @ FastId::Round { .. }) = FastId::decode(rpc_id) {
-            self.on_round_reply(from, id, Some(&reply));
+            self.run_direct_rounds(|rounds| rounds.on_reply(from, id, Some(&reply)));
         } else if let Some(id) = self.requests.remove_step(rpc_id, from) {
             self.handle_input(id, Input::of_step(from, reply));
         }
@@ -280,7 +280,7 @@ impl<E: NodeEnv> Coordination<E> {
     pub fn on_batch(&mut self, batch: &Arc<DataBatch>) {
         self.start_fast_requests(batch);
         if !batch.rounds.is_empty() {
-            self.start_direct_rounds(batch);
+            self.run_direct_rounds(|rounds| rounds.start_rounds(batch));
         }
         let now = self.env.now();
         for &(rpc_id, answer) in &batch.answers {
@@ -462,7 +462,7 @@ impl<E: NodeEnv> Coordination<E> {
     /// treat the request as in doubt.
     pub fn on_response_lost(&mut self, rpc_id: u64) {
         if let Some(id @ FastId::Round { .. }) = FastId::decode(rpc_id) {
-            return self.on_round_reply(self.me, id, None);
+            return self.run_direct_rounds(|rounds| rounds.on_reply(rounds.me, id, None));
         }
         if let Some(id) = self.requests.remove_step(rpc_id, self.me) {
             return self.handle_input(id, Input::NodeFailed(self.me));

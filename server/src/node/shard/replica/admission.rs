@@ -15,6 +15,7 @@ use super::Replica;
 use super::acceptor::{Acceptor, StepHeader};
 use super::fence::fence_request;
 use super::header::CallHeader;
+use super::parking::{Parked, SentHead};
 use crate::node::counters::count;
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::to_replica_error;
@@ -25,9 +26,47 @@ use crate::node::{ControlMessage, NodeEnv, PartitionHint, ShardRequest};
 const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 impl<E: NodeEnv> Replica<E> {
+    /// Executes a request whose sender relies on the response, at once or after the doubts of its keys.
+    pub fn admit_replica_request(self: &Rc<Self>, request: ShardRequest) {
+        self.admit_or_park(request, None);
+    }
+
+    pub(super) fn admit_or_park(self: &Rc<Self>, request: ShardRequest, head: Option<SentHead>) {
+        let now = || self.context.env().now();
+        if let Some(request) = self.parking.park(request, head, self.store.doubts(), now) {
+            self.admit_call(request);
+        }
+    }
+
+    /// Call after each commit.
+    #[inline(always)]
+    pub(super) fn follow_doubts(self: &Rc<Self>) {
+        let doubts = self.store.doubts();
+        if doubts.has_any() && doubts.advance(self.store.engine().visible_seq()) {
+            self.resume_requests();
+        }
+    }
+
+    pub fn tick(self: &Rc<Self>) {
+        self.store.doubts().advance(self.store.engine().visible_seq());
+        self.resume_requests();
+    }
+
+    #[inline(never)]
+    fn resume_requests(self: &Rc<Self>) {
+        let due = self.parking.take_due(self.store.doubts(), self.context.env().now());
+        for Parked { request, head, awaited, .. } in due {
+            if !awaited.is_empty() {
+                self.context.refuse_rpc(request.rpc_id, ReplicaError::Busy);
+            } else if head.and_then(|head| self.confirm_head(&request, head)).is_none() {
+                self.admit_call(request);
+            }
+        }
+    }
+
     /// Executes a request, unless its sender is fenced or this node is a fallback replica
     /// without room for the hint.
-    pub(super) fn admit_call(self: &Rc<Self>, request: ShardRequest) {
+    fn admit_call(self: &Rc<Self>, request: ShardRequest) {
         let kind = request.request.kind();
         let (request, mut call) = match CallHeader::split(request) {
             (request, Call::Step(step)) => {

@@ -48,7 +48,7 @@ use header::CallHeader;
 use inventory::Inventories;
 use key_listing::KeyListing;
 use leaf_listing::LeafListing;
-use parking::Parked;
+use parking::Parking;
 use read::CopyRead;
 use relay::RelayRequests;
 use sums::SumsHandler;
@@ -61,7 +61,7 @@ pub(super) struct Replica<E: NodeEnv> {
     inventories: Rc<Inventories<E>>,
     relay: Rc<RelayRequests<E>>,
     compactions: Compactions,
-    parked: RefCell<Vec<Parked>>,
+    parking: Parking,
     next_overflow_log: Cell<Nanos>,
     /// Reused, so that a record does not allocate.
     engine_key: RefCell<Vec<u8>>,
@@ -76,7 +76,7 @@ impl<E: NodeEnv> Replica<E> {
             inventories: Rc::new(Inventories::new(store)),
             relay: Rc::new(RelayRequests::new(context, store)),
             compactions: Compactions::default(),
-            parked: RefCell::default(),
+            parking: Parking::default(),
             next_overflow_log: Cell::default(),
             engine_key: RefCell::default(),
         }

@@ -8,16 +8,17 @@ use coronet_peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, Promotion, seeded};
 use coronet_ring::causality::replacement::Base;
 use coronet_ring::rpc::step::Step;
-use coronet_ring::rpc::{MAX_MONOTONIC_INLINE_BYTES, ReplicaError};
+use coronet_ring::rpc::{Call, MAX_MONOTONIC_INLINE_BYTES, ReplicaError};
 use coronet_ring::{KeyspaceId, Subpartition};
 use smallvec::SmallVec;
 
 use super::Replica;
 use super::acceptor::StepHeader;
+use super::parking::SentHead;
 use super::read::CopyRead;
 use super::write::{IncomingCopy, WriteOptions, start_merge};
 use crate::node::message::{Arena, ControlBatch, InboundRecord};
-use crate::node::shard::engine_key::{to_leaf, to_partition, write_engine_key};
+use crate::node::shard::engine_key::{build_engine_key, to_leaf, to_partition, write_engine_key};
 use crate::node::shard::store::OpenKeyspace;
 use crate::node::{NodeEnv, ShardRequest};
 
@@ -109,9 +110,24 @@ impl<E: NodeEnv> Replica<E> {
         }
     }
 
+    /// `None` if the read has to leave the fast path.
+    pub(super) fn confirm_head(
+        self: &Rc<Self>,
+        request: &ShardRequest,
+        (head, absent_at): SentHead,
+    ) -> Option<()> {
+        let Call::Read { max_inline_bytes } = request.request else { return None };
+        let is_current = request.topology == self.context.replica_sets().version()
+            && self.store.check_cycle(request.cycle).is_ok();
+        let keyspace = self.store.keyspaces().get(request.keyspace).filter(|_| is_current)?;
+        let read =
+            CopyRead { rpc_id: request.rpc_id, max_inline_bytes, head: Some(head), absent_at };
+        self.execute_read(read, &keyspace, &build_engine_key(request.partition, &request.key))
+    }
+
     /// `None` if nothing was answered.
     #[inline(always)]
-    pub(super) fn execute_read(
+    fn execute_read(
         self: &Rc<Self>,
         read: CopyRead,
         keyspace: &Rc<OpenKeyspace<E>>,
