@@ -1,7 +1,7 @@
 //! A *direct round*: one replica decides a write on its own copy, and another one compares instead of
 //! preparing.
 //!
-//! Among up to three replicas the two are a majority. If the second has the same register and copy,
+//! Among three replicas the two are a majority. If the second has the same register and copy,
 //! its promise would have changed nothing, so it promises and accepts at once. With more replicas a
 //! proposal could be stored although no majority has compared, and could then lack an acknowledged write.
 
@@ -56,7 +56,8 @@ impl Operation {
     /// Whether this is a look, or the first attempt of a write, that needs no more than a majority of these replicas.
     pub fn can_be_direct(&self, set: &ReplicaSet) -> bool {
         self.write.as_ref().map_or(self.purpose == Purpose::Look, |it| {
-            it.repetition.is_none() && !it.terms.needs_spread()
+            // Of two replicas, one alone answers a read that must see each write of both. It passes its doubts.
+            it.repetition.is_none() && !it.terms.needs_spread() && set.replicas.len() != 2
         }) && (set.replicas.len() <= MAX_DIRECT_REPLICAS && set.moving.is_empty())
             && set.has_majority()
     }

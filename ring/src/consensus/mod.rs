@@ -14,7 +14,7 @@
 //! its ballot buries a proposal that it has not seen. The only replica of a key takes all steps of a
 //! write at once, under the lock of the key (`LoneRound`), so no plain write comes in between.
 //!
-//! Among up to three replicas, most writes need no proposer: see `direct` and `relay`.
+//! With one or three replicas, most writes need no proposer: see `direct` and `relay`.
 //!
 //! A read that has not asked for a round only *looks*: equal copies in the promises of any majority end it,
 //! unless a replica has a doubt (`absence`).

@@ -202,15 +202,16 @@ impl Relay {
         self.list_pending().next().is_none().then_some(Move::Done)
     }
 
-    /// The own replica has voted only after another one.
+    /// The own replica has voted only after another one. A third vote would promise that a read of one
+    /// replica sees the write, and such a read may pass a held record.
     fn summarize(&self, set: &ReplicaSet) -> AckSummary {
         let has_voted = |at: &usize| match self.parts[*at] {
             Part::Merged | Part::Agreed => true,
             Part::Unasked => self.is_read && *at == OWN,
             _ => false,
         };
-        let acks =
-            AckSummary::count((0..self.len).filter(has_voted).map(|at| (set.replicas[at], false)));
-        AckSummary { acknowledgments: acks.acknowledgments.max(2), hedged: self.is_hedged, ..acks }
+        let voters = (0..self.len).filter(has_voted).take(2);
+        let acks = AckSummary::count(voters.map(|at| (set.replicas[at], false)));
+        AckSummary { acknowledgments: 2, hedged: self.is_hedged, ..acks }
     }
 }
