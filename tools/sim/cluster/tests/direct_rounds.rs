@@ -229,7 +229,7 @@ fn write_does_not_wait_for_the_hanging_disk_of_the_replica_that_decides() {
 }
 
 #[test]
-fn node_without_a_copy_has_its_commands_decided_in_direct_rounds() {
+fn only_reads_of_two_replicas_are_direct_also_through_a_node_without_a_copy() {
     let script = &mut start("N=2", None);
     let count_direct = |script: &Script| {
         script.sum_counter("cluster.fast_requests")
@@ -244,7 +244,7 @@ fn node_without_a_copy_has_its_commands_decided_in_direct_rounds() {
         }
         script.settle();
     }
-    assert_eq!(count_direct(script) - before, 120);
+    assert_eq!(count_direct(script) - before, 60);
 }
 
 #[test]
