@@ -5,7 +5,7 @@ mod summed_put;
 pub use summed_put::SummedPut;
 
 use crate::sums::Addition;
-use crate::{EXPIRY_BYTES, EntryKind, Error, KeyspaceId, Millis, Options, Result};
+use crate::{EXPIRY_BYTES, EntryKind, Error, KeyspaceId, Millis, Options, Result, SharedBytes};
 use std::time::Duration;
 
 /// Largest header of a record: kind, keyspace, two lengths, expiry.
@@ -37,6 +37,8 @@ pub struct WriteBatch {
     has_puts: bool,
     is_accepted_when_full: bool,
     revisions: Option<Revision>,
+    /// The value of the record with this number, which is encoded without one.
+    shared: Option<(usize, SharedBytes)>,
     /// Keyspace of the records that are added next.
     keyspace: KeyspaceId,
     /// Keyspaces with records, without duplicates.
@@ -74,6 +76,29 @@ impl WriteBatch {
         self.push_entry(EntryKind::PutUntil, key, [&expires_at.0.to_le_bytes(), value]);
     }
 
+    /// Puts a [revision](Self::mark_revisions) whose memory the memtable takes over. With an expiry
+    /// or without an `owner`, that takes one copy instead of two. A batch shares only one value.
+    pub fn put_shared(
+        &mut self,
+        key: &[u8],
+        (value, owner): (&[u8], Option<&SharedBytes>),
+        expires_at: Option<Millis>,
+    ) {
+        assert!(self.shared.is_none() && self.revisions.is_some(), "the WAL would lack the value");
+        debug_assert!(owner.is_none_or(|owner| std::ptr::eq(&owner[..], value)));
+        let expiry = expires_at.map(|at| at.0.to_le_bytes());
+        let (kind, prefix) = match &expiry {
+            Some(expiry) => (EntryKind::PutUntil, &expiry[..]),
+            None => (EntryKind::Put, &[][..]),
+        };
+        let stored = owner.filter(|_| prefix.is_empty()).cloned();
+        let stored = stored.unwrap_or_else(|| [prefix, value].concat().into());
+        self.user_bytes += value.len();
+        self.max_value_len = self.max_value_len.max(stored.len());
+        self.shared = Some((self.len, stored));
+        self.push_entry(kind, key, [prefix, &[]]);
+    }
+
     /// Deletes `key`.
     pub fn delete(&mut self, key: &[u8]) {
         self.push_entry(EntryKind::Delete, key, [&[], &[]]);
@@ -109,6 +134,30 @@ impl WriteBatch {
     /// and let the next revision be a difference.
     pub fn mark_originals(&mut self) {
         self.revisions = Some(Revision::Original);
+    }
+
+    /// Whether its puts are marked as revisions or as originals.
+    pub fn has_revisions(&self) -> bool {
+        self.revisions.is_some()
+    }
+
+    /// The memory of the record with this number, if it is shared.
+    #[inline]
+    pub(crate) fn find_shared(&self, number: usize) -> Option<&SharedBytes> {
+        self.shared.as_ref().filter(|(shared, _)| *shared == number).map(|(_, bytes)| bytes)
+    }
+
+    #[inline]
+    pub(crate) fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        // The batch encoded these records itself, so decoding cannot fail.
+        Records::new(&self.encoded).flatten().enumerate().map(|(number, mut record)| {
+            if let Some(shared) = self.find_shared(number)
+                && let RecordChange::Entry { value, .. } = &mut record.change
+            {
+                *value = shared;
+            }
+            record
+        })
     }
 
     pub(crate) fn revisions(&self) -> Option<Revision> {
@@ -169,6 +218,7 @@ impl WriteBatch {
         self.has_puts = false;
         self.is_accepted_when_full = false;
         self.revisions = None;
+        self.shared = None;
     }
 
     /// Total length of keys and values.
@@ -193,8 +243,7 @@ impl WriteBatch {
         ttl_of: impl Fn(KeyspaceId) -> Option<Duration>,
     ) -> Self {
         let mut batch = self.copy_flags();
-        // The batch encoded these records itself, so decoding cannot fail.
-        for record in Records::new(&self.encoded).flatten() {
+        for record in self.records() {
             batch.in_keyspace(record.keyspace);
             let ttl = ttl_of(record.keyspace);
             match (record.change, ttl) {
@@ -213,7 +262,11 @@ impl WriteBatch {
         let limits = [
             ("key", self.max_key_len, options.max_key_bytes),
             ("value", self.max_value_len, options.max_value_bytes),
-            ("batch", self.encoded.len(), options.max_batch_bytes()),
+            (
+                "batch",
+                self.encoded.len() + self.shared.as_ref().map_or(0, |(_, it)| it.len()),
+                options.max_batch_bytes(),
+            ),
         ];
         match limits.into_iter().find(|(_, size, limit)| size > limit) {
             Some((what, size, limit)) => Err(Error::TooLarge { what, size, limit }),

@@ -23,9 +23,13 @@ fn build_value(number: usize) -> Vec<u8> {
 fn build_batch(key: &[u8], number: usize) -> WriteBatch {
     let mut batch = WriteBatch::new();
     batch.mark_revisions();
-    match number % 3 {
-        0 => batch.put_until(key, &build_value(number), coronet_lsm::Millis(1 << 60)),
-        _ => batch.put(key, &build_value(number)),
+    let value = coronet_lsm::SharedBytes::new(build_value(number));
+    let expiry = number.is_multiple_of(3).then_some(coronet_lsm::Millis(1 << 60));
+    match (number % 4, expiry) {
+        (0 | 1, _) => batch.put_shared(key, (&value, Some(&value)), expiry),
+        (2, _) => batch.put_shared(key, (&value, None), expiry),
+        (_, Some(at)) => batch.put_until(key, &value, at),
+        (_, None) => batch.put(key, &value),
     }
     batch
 }
@@ -61,6 +65,22 @@ fn revision_takes_one_page_and_no_flush_even_beside_scans() {
             });
         }
         assert_eq!(patches.iter().filter(|len| **len < 200).count(), 59, "{patches:?}");
+    });
+}
+
+#[test]
+fn shared_read_outlives_its_revision_and_a_flush() {
+    run_with_engine(async |env, engine| {
+        let keyspace = engine.keyspace(coronet_lsm::KeyspaceId::default()).unwrap();
+        let mut reads = Vec::new();
+        for number in 0..12 {
+            revise(env, &engine, number..number + 1).await;
+            reads.push(keyspace.get_latest_shared(b"k").await.unwrap().unwrap());
+            assert!(matches!(reads[number], coronet_lsm::ReadValue::Shared { .. }));
+        }
+        engine.flush().await.unwrap();
+        assert!(*keyspace.get_latest_shared(b"k").await.unwrap().unwrap() == build_value(11));
+        assert!(reads.iter().zip(0..).all(|(read, number)| **read == build_value(number)));
     });
 }
 

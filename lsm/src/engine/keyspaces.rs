@@ -249,6 +249,11 @@ impl<E: Env> Keyspace<E> {
         self.tree.get(key, Seq(u64::MAX)).await
     }
 
+    /// Like [`Self::get_latest`], but does not copy a recent [revision](WriteBatch::mark_revisions).
+    pub async fn get_latest_shared(&self, key: &[u8]) -> Result<Option<crate::ReadValue>> {
+        self.tree.get_latest_shared(key).await
+    }
+
     /// See [`Engine::multi_get`].
     pub async fn multi_get(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
         self.tree.multi_get(keys, self.engine.visible_seq()).await

@@ -3,7 +3,7 @@
 use super::anchors::DeferredPatches;
 use crate::block::Damage;
 use crate::leaves::leaf_of_key;
-use crate::memtable::ChunkPool;
+use crate::memtable::{ChunkPool, RevisedEntry};
 use crate::patch::apply_patch;
 use crate::sums::{Addition, GroupSums, Sums};
 use crate::version::WriteTimes;
@@ -107,12 +107,12 @@ impl MemtableSet {
     /// Like [`Self::insert`]; see [`Memtable::insert_revision`].
     pub fn insert_revision(
         &mut self,
-        (entry, revision): (&EntryRef<'_>, Revision),
+        (entry, revision): (RevisedEntry<'_>, Revision),
         committed: Seq,
         wall_micros: impl FnOnce() -> u64,
     ) {
-        self.active.borrow_mut().insert_revision(*entry, revision, committed);
         self.extend_span(entry.seq, wall_micros);
+        self.active.borrow_mut().insert_revision(entry, revision, committed);
     }
 
     pub fn active(&self) -> Ref<'_, Memtable> {
@@ -183,7 +183,7 @@ impl MemtableSet {
                 let (kind, value) = apply_patch(active.find_base(key), patch)
                     .ok_or("is a patch that does not fit the previous value of its key")?;
                 active.insert_revision(
-                    EntryRef { key, seq, kind, value: &value },
+                    RevisedEntry { key, seq, kind, value: value.into() },
                     Revision::Similar,
                     seq,
                 );
@@ -206,7 +206,7 @@ impl MemtableSet {
     }
 
     pub(super) fn insert_deferred(&mut self, entry: EntryRef<'_>) {
-        self.active.borrow_mut().insert_revision(entry, Revision::Similar, entry.seq);
+        self.active.borrow_mut().insert_revision(entry.into(), Revision::Similar, entry.seq);
     }
 
     /// The WAL does not say where the memtables ended, so any revision may be the base of a later

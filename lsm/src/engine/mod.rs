@@ -50,14 +50,15 @@ pub(crate) use open::{SEQ_GAP, create_dir};
 pub(crate) use revisions::try_share_blob;
 
 use crate::env::Env;
+use crate::memtable::RevisedEntry;
 use crate::prefetch::ValuePart;
 use crate::read::{CachedRead, PrefetchedGroup, Scan, ScanOptions, ScanRange};
 use crate::signal::{Commit, Completion};
 use crate::stats::EngineStats;
-use crate::write::{RecordChange, Records};
+use crate::write::RecordChange;
 use crate::{
-    CompactionPolicy, EntryRef, Error, KeyspaceId, Options, Result, Seq, SyncMode, WriteBatch,
-    key_hash,
+    CompactionPolicy, EntryRef, Error, KeyspaceId, Options, Result, Seq, SharedBytes, SyncMode,
+    WriteBatch, key_hash,
 };
 use std::path::Path;
 use std::rc::Rc;
@@ -391,7 +392,7 @@ fn count_written_entries<E: Env>(trees: &[Rc<KeyspaceTree<E>>], batch: &WriteBat
     if let [tree] = trees {
         return count(tree, batch.entries(), batch.user_bytes());
     }
-    for record in Records::new(batch.encoded()).flatten() {
+    for record in batch.records() {
         if let RecordChange::Entry { key, value, .. } = record.change
             && let Some(tree) = trees.iter().find(|tree| tree.keyspace == record.keyspace)
         {
@@ -405,8 +406,7 @@ fn count_written_entries<E: Env>(trees: &[Rc<KeyspaceTree<E>>], batch: &WriteBat
 fn insert_batch<E: Env>(trees: &[Rc<KeyspaceTree<E>>], first: Seq, batch: &WriteBatch) {
     let mut at = 0;
     let mut memtables = trees[0].memtables.borrow_mut();
-    // The batch encoded these records itself, so decoding cannot fail.
-    for (n, record) in Records::new(batch.encoded()).flatten().enumerate() {
+    for (n, record) in batch.records().enumerate() {
         if trees[at].keyspace != record.keyspace {
             at = trees.iter().position(|tree| tree.keyspace == record.keyspace).unwrap_or(at);
             drop(memtables);
@@ -420,8 +420,10 @@ fn insert_batch<E: Env>(trees: &[Rc<KeyspaceTree<E>>], first: Seq, batch: &Write
                 let hash = key_hash(key);
                 let entry = EntryRef { key, seq, kind, value };
                 if let Some(revision) = revisions::find_revision(tree, batch, value) {
+                    let share =
+                        |value: &SharedBytes| RevisedEntry { key, seq, kind, value: value.clone() };
                     memtables.insert_revision(
-                        (&entry, revision),
+                        (batch.find_shared(n).map_or_else(|| entry.into(), share), revision),
                         tree.wal.visible_seq(),
                         wall_micros,
                     );

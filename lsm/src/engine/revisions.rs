@@ -11,7 +11,7 @@ use crate::env::Env;
 use crate::output::Output;
 use crate::patch::{Anchor, encode_patch};
 use crate::version::Expiry;
-use crate::write::{Record, RecordChange, Records, Revision};
+use crate::write::{Record, RecordChange, Revision};
 use crate::{EntryKind, EntryRef, Memtable, Millis, Pos, Seq, WriteBatch};
 use coronet_probe::{Bug, seeded};
 use std::cell::RefCell;
@@ -59,8 +59,7 @@ pub(super) fn encode_patches<'a, E: Env>(
     let mut logged = batch.copy_flags();
     let mut anchors = Vec::new();
     let mut written = BTreeSet::new();
-    // The batch encoded these records itself, so decoding cannot fail.
-    for record in Records::new(batch.encoded()).flatten() {
+    for record in batch.records() {
         let RecordChange::Entry { kind, key, value } = record.change else {
             logged.push_record(record);
             continue;

@@ -53,15 +53,13 @@ impl ChunkPool {
     }
 }
 
-/// Byte storage; only separate strings are freed.
+/// Byte storage that frees nothing.
 #[derive(Debug, Default)]
 pub(super) struct Arena {
     pool: Rc<ChunkPool>,
     chunks: Vec<Vec<u8>>,
     /// The chunk for small strings; a large one gets its own.
     open: Option<usize>,
-    /// Chunks whose separate string was freed.
-    vacant: Vec<u32>,
     allocated: usize,
 }
 
@@ -74,7 +72,7 @@ impl Drop for Arena {
 impl Arena {
     /// Takes chunks from `pool` and returns them when dropped.
     pub fn new(pool: Rc<ChunkPool>) -> Self {
-        Arena { pool, chunks: Vec::new(), open: None, vacant: Vec::new(), allocated: 0 }
+        Arena { pool, chunks: Vec::new(), open: None, allocated: 0 }
     }
 
     pub fn pool(&self) -> Rc<ChunkPool> {
@@ -95,24 +93,6 @@ impl Arena {
         bytes.spare_capacity_mut().get(..len).into_iter().for_each(prefetch_bytes);
         let span = |at: u32, len: usize| Span { chunk: chunk as u32, at, len: len as u32 };
         (span(at, head.len()), span(at + head.len() as u32, tail.len()))
-    }
-
-    /// Stores a string in a chunk of its own.
-    pub fn push_separate(&mut self, bytes: &[u8]) -> Span {
-        let chunk = self.vacant.pop().unwrap_or_else(|| {
-            self.chunks.push(Vec::new());
-            self.chunks.len() as u32 - 1
-        });
-        self.chunks[chunk as usize] = bytes.to_vec();
-        self.allocated += bytes.len();
-        Span { chunk, at: 0, len: bytes.len() as u32 }
-    }
-
-    /// Frees the result of [`Arena::push_separate`], which becomes the empty string.
-    pub fn free_separate(&mut self, span: &mut Span) {
-        self.allocated -= std::mem::take(&mut self.chunks[span.chunk as usize]).len();
-        self.vacant.push(span.chunk);
-        span.len = 0;
     }
 
     #[inline]

@@ -26,7 +26,7 @@ use hash_index::HashIndex;
 use ordered_index::OrderedIndex;
 use reuse::Successors;
 use revisions::Revisions;
-pub(crate) use revisions::SnapshotPin;
+pub(crate) use revisions::{RevisedEntry, SnapshotPin};
 use std::rc::Rc;
 
 const NO_RECORD: u32 = u32::MAX;
@@ -41,6 +41,7 @@ pub(crate) struct Key {
 #[derive(Debug)]
 struct Version {
     seq: Seq,
+    /// Of a revision, only its place in [`Revisions`].
     value: Span,
     key: u32,
     older: u32,
@@ -190,14 +191,22 @@ impl Memtable {
         let key = &self.keys[self.find_key(key, hash)?];
         let mut id = key.newest;
         while id != NO_RECORD {
-            let Version { seq, kind, value, older, .. } = self.versions[id];
+            let version @ &Version { seq, kind, older, .. } = &self.versions[id];
             if seq <= at {
-                let (key, value) = (self.arena.get(key.bytes), self.arena.get(value));
+                let (key, value) = (self.arena.get(key.bytes), self.read_value(version));
                 return Some(EntryRef { key, seq, kind, value });
             }
             id = older;
         }
         None
+    }
+
+    #[inline(always)]
+    fn read_value(&self, version: &Version) -> &[u8] {
+        match version.revision {
+            None => self.arena.get(version.value),
+            Some(_) => self.read_revision(version),
+        }
     }
 
     /// First step of a prefetch for [`Memtable::get`]: the slot of the hash index.
@@ -224,7 +233,7 @@ impl Memtable {
     /// Prefetch step 4: the value.
     #[inline]
     pub(crate) fn prefetch_value(&self, key: &Key, part: ValuePart) {
-        part.prefetch(self.arena.get(self.versions[key.newest].value));
+        part.prefetch(self.read_value(&self.versions[key.newest]));
     }
 
     /// Allocated memory in bytes, plus a small share of the values that were freed.
@@ -291,7 +300,7 @@ impl Memtable {
     pub(crate) fn prefetch_after(&self, pos: Pos) {
         let record = |key: u32| (key != NO_RECORD).then(|| &self.keys[key]);
         let Some(first) = record(self.keys[self.versions[pos.0].key].next) else { return };
-        prefetch_bytes(self.arena.get(self.versions[first.newest].value));
+        prefetch_bytes(self.read_value(&self.versions[first.newest]));
         let Some(second) = record(first.next) else { return };
         prefetch(&self.versions[second.newest]);
         prefetch_bytes(self.arena.get(second.bytes));
@@ -312,7 +321,7 @@ impl Memtable {
             key: self.arena.get(self.keys[version.key].bytes),
             seq: version.seq,
             kind: version.kind,
-            value: self.arena.get(version.value),
+            value: self.read_value(version),
         }
     }
 }

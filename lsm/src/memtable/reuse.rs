@@ -148,7 +148,11 @@ mod tests {
             let (key, value) = ([draw(2, 8) as u8], vec![seq as u8; len]);
             let entry = EntryRef { key: &key, seq: Seq(seq), kind: EntryKind::Put, value: &value };
             match draw(3, 20) {
-                0 => table.insert_revision(entry, crate::write::Revision::Similar, Seq(committed)),
+                0 => table.insert_revision(
+                    entry.into(),
+                    crate::write::Revision::Similar,
+                    Seq(committed),
+                ),
                 _ => table.insert_newest(&entry, key_hash(&key), Seq(committed)),
             }
             history.push((key, value));

@@ -1,9 +1,9 @@
 //! Revisions: values whose memory is freed once they are replaced and no reader can see them. So a
 //! large value that changes often fills the memtable about once.
 
-use super::{Memtable, Pos};
+use super::{Memtable, Pos, Version};
 use crate::write::Revision;
-use crate::{EntryRef, Seq, key_hash};
+use crate::{EntryKind, EntryRef, Millis, ReadValue, Seq, SharedBytes, key_hash};
 use coronet_probe::{Bug, seeded};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -19,6 +19,20 @@ const RECHECKS_PER_WRITE: usize = 2;
 /// While this lives, its memtable retains what a reader sees at the sequence number.
 pub(crate) type SnapshotPin = Rc<Seq>;
 
+/// An entry that brings the memory of its value.
+pub(crate) struct RevisedEntry<'a> {
+    pub key: &'a [u8],
+    pub seq: Seq,
+    pub kind: EntryKind,
+    pub value: SharedBytes,
+}
+
+impl<'a> From<EntryRef<'a>> for RevisedEntry<'a> {
+    fn from(EntryRef { key, seq, kind, value }: EntryRef<'a>) -> Self {
+        RevisedEntry { key, seq, kind, value: value.to_vec().into() }
+    }
+}
+
 #[derive(Debug)]
 struct ReplacedRevision {
     version: u32,
@@ -28,7 +42,8 @@ struct ReplacedRevision {
 
 #[derive(Debug, Default)]
 pub(super) struct Revisions {
-    has_any: bool,
+    /// By the chunk in the span of a version. `None` once it is freed.
+    values: Vec<Option<SharedBytes>>,
     /// These wait for the commit of their successor; oldest first.
     replaced: VecDeque<ReplacedRevision>,
     /// These wait for the end of a scan.
@@ -56,10 +71,12 @@ impl Memtable {
     /// [`SnapshotPin`] may read at a sequence number below `committed`.
     pub(crate) fn insert_revision(
         &mut self,
-        entry: EntryRef<'_>,
+        entry: RevisedEntry<'_>,
         revision: Revision,
         committed: Seq,
     ) {
+        let RevisedEntry { key, seq, kind, value } = entry;
+        let entry = EntryRef { key, seq, kind, value: &[] };
         let hash = key_hash(entry.key);
         let replaced =
             self.find_key(entry.key, hash).map(|key| &self.versions[self.keys[key].newest]);
@@ -70,14 +87,15 @@ impl Memtable {
         }
         self.free_revisions(committed);
         let id = self.versions.len() as u32; // fewer than 2^32 records
-        self.insert(EntryRef { value: &[], ..entry }, hash);
-        self.versions[id].value = self.arena.push_separate(entry.value);
+        self.insert(entry, hash);
+        self.versions[id].value.chunk = self.revisions.values.len() as u32;
+        self.revisions.charged_bytes += value.capacity() + size_of::<Option<SharedBytes>>();
+        self.revisions.values.push(Some(value));
         self.versions[id].revision = Some(if has_original { Revision::Original } else { revision });
-        self.revisions.has_any = true;
     }
 
     pub(crate) fn has_revisions(&self) -> bool {
-        self.revisions.has_any
+        !self.revisions.values.is_empty()
     }
 
     pub(crate) fn can_resemble_flushed(&self, pos: Pos) -> bool {
@@ -87,7 +105,21 @@ impl Memtable {
     /// The stored value that a patch of the key refers to; empty unless the newest is a revision.
     pub(crate) fn find_base(&self, key: &[u8]) -> &[u8] {
         let revision = self.find_revision(key, key_hash(key));
-        revision.map_or(&[], |version| self.arena.get(self.versions[version].value))
+        revision.map_or(&[], |version| self.read_revision(&self.versions[version]))
+    }
+
+    /// The newest value of the key, if that is a revision which has not expired.
+    pub(crate) fn share_revision(&self, key: &[u8], now: Millis) -> Option<ReadValue> {
+        let version = &self.versions[self.find_revision(key, key_hash(key))?];
+        let bytes = self.revisions.values[version.value.chunk as usize].clone()?;
+        let start = bytes.len() - version.kind.visible(&bytes, now)?.len();
+        Some(ReadValue::Shared { bytes, start })
+    }
+
+    /// Empty once it is freed.
+    #[inline(never)]
+    pub(super) fn read_revision(&self, version: &Version) -> &[u8] {
+        self.revisions.values[version.value.chunk as usize].as_deref().map_or(&[], |it| it)
     }
 
     pub(crate) fn pin_snapshot(&mut self, at: Seq) -> SnapshotPin {
@@ -110,10 +142,11 @@ impl Memtable {
         for old in candidates {
             if self.revisions.is_pinned(&old.visible) {
                 self.revisions.pinned.push_back(old);
-            } else {
-                let value = &mut self.versions[old.version].value;
-                self.revisions.charged_bytes += value.len as usize / FREED_BYTES_DIVISOR;
-                self.arena.free_separate(value);
+            } else if let Some(value) =
+                self.revisions.values[self.versions[old.version].value.chunk as usize].take()
+            {
+                self.revisions.charged_bytes -=
+                    value.capacity() - value.len() / FREED_BYTES_DIVISOR;
             }
         }
     }

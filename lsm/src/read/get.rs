@@ -11,7 +11,7 @@ use crate::histogram::Histogram;
 use crate::stats::{EngineStats, LEVELS, ProbeCounters};
 use crate::table::{Hit, Lookup, SearchStart, Table};
 use crate::version::{LiveTable, Version};
-use crate::{EntryKind, Error, Millis, Result, Seq, key_hash};
+use crate::{EntryKind, Error, Millis, ReadValue, Result, Seq, key_hash};
 use futures_util::lock::Mutex;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::cell::Cell;
@@ -256,6 +256,18 @@ impl<E: Env> KeyspaceTree<E> {
     /// The newest value as of `at`. A blob from disk is not copied again.
     pub async fn get(&self, key: &[u8], at: Seq) -> Result<Option<Vec<u8>>> {
         self.get_or_refuse(key, at, usize::MAX).await
+    }
+
+    /// See [`crate::Keyspace::get_latest_shared`].
+    pub async fn get_latest_shared(&self, key: &[u8]) -> Result<Option<ReadValue>> {
+        self.check_readable()?;
+        let has_revisions = self.memtables.borrow().active().has_revisions();
+        let share = || self.memtables.borrow().active().share_revision(key, self.engine.now());
+        if let Some(shared) = has_revisions.then(share).flatten() {
+            self.count_get(true);
+            return Ok(Some(shared));
+        }
+        Ok(self.get(key, LATEST_SEQ).await?.map(ReadValue::Owned))
     }
 
     /// See [`crate::Keyspace::get_or_refuse`].
