@@ -26,6 +26,7 @@ SCRIPTS = {
     "limiter": f"{COUNT}return n",
     "long_limiter": f"{COUNT}{BRANCHES}return n",
     "reader": "return redis.call('get', KEYS[1])",
+    "assigner": "redis.call('hset', KEYS[1], ARGV[1], ARGV[2]) return redis.call('hget', KEYS[1], ARGV[1])",
 }
 
 
@@ -161,11 +162,13 @@ EXPIRY = [
 PROGRAMS = [
     Command("MULTI with INCR and EXPIRE", "MULTI; INCR $key; EXPIRE $key $s; EXEC", COUNTER, UNSIZED),
     Command("MULTI on two keys", "MULTI; SET $key $new_value; SET $other_key $new_value; EXEC", VALUE, VALUES),
+    Command("MULTI with HSET, EXPIRE", "MULTI; HSET $key $old_member $new_value; EXPIRE $key $s; EXEC", HASH, MEMBERS),
     Command("WATCH and SET", "WATCH $key; MULTI; SET $key $new_value; EXEC", VALUE, VALUES),
     Command("EVAL of 100 B", "EVAL $limiter 1 $key", COUNTER, UNSIZED),
     Command("EVAL of 1 kB", "EVAL $long_limiter 1 $key", COUNTER, UNSIZED),
     Command("EVALSHA of 100 B", "EVALSHA $sha_limiter 1 $key", COUNTER, UNSIZED),
     Command("EVALSHA of 1 kB", "EVALSHA $sha_long_limiter 1 $key", COUNTER, UNSIZED),
+    Command("EVAL with HSET and HGET", "EVAL $assigner 1 $key $old_member $new_value", HASH, MEMBERS),
     Command("EVAL_RO", "EVAL_RO $reader 1 $key", VALUE, VALUES),
     Command("EVALSHA_RO", "EVALSHA_RO $sha_reader 1 $key", VALUE, VALUES),
 ]

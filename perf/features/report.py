@@ -67,6 +67,9 @@ class Report:
         ]
         return max(costs) / max(valkey.micros, MIN_VALKEY_MICROS) if valkey and costs else None
 
+    def find_gaps(self) -> dict[str, float]:
+        return {row: gap for row in self._turns if (gap := self._find_gap(row)) is not None}
+
     def _format_cell(self, row: str, column: Column) -> str:
         if not (cost := self._find_median(row, column)):
             return "failed" if (row, column) in self.failures else ""
@@ -91,7 +94,7 @@ class Report:
         if builds := {it.number: it.build for it in self._columns if it.number}:
             names = "; ".join(f"build {number} is {build}" for number, build in builds.items())
             print(f"- The gap is that of the last build, and × compares with the first: {names}.")
-        if known := [gap for gap in gaps.values() if gap is not None]:
+        if known := list(self.find_gaps().values()):
             counts = f"{sum(it > 3 for it in known)} are above 3, and {sum(it > 10 for it in known)} above 10"
             print(f"- The median of {len(known)} gaps is {statistics.median(known):.1f}; {counts}.")
         loads = "; ".join(f"{name_column(it)}: {load * 1000:.1f}" for it, load in self._idle_loads.items())

@@ -5,8 +5,9 @@
     target/python/env/bin/python perf/features/run.py [DIR]
     perf/features/run.py OLD_DIR NEW_DIR --rows 'HSET|assign a field' --nodes 1,3
 
-Each DIR (target/release) has coronetd and coronet; the builds take turns. A run of one build without options writes
-perf/results/features.md. Without the module `coronet`, it skips the rows of the Python client and only prints.
+Each DIR (target/release) has coronetd and coronet; the builds take turns. A run of all rows and columns on one build
+writes features.md and features.svg in perf/results.
+Without the module `coronet`, it skips the rows of the Python client and only prints.
 Environment variables: PORT (17000; Valkey and each column take 16 ports), VALKEY_SERVER, SERVER_CPU (0),
 LOAD_CPU (1), SCRATCH (/var/tmp).
 """
@@ -23,10 +24,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bulk import BULK_COMMANDS, JOIN, JOIN_COPIES, BulkCommand, Database
+from chart import draw_chart
 from data import LISTINGS
 from fleet import VALKEY_SERVER, start_fleet
 from peers.servers import LOAD_CPU
-from record import record_output
+from record import find_result, record_output
 from report import Report
 from rows import Row, Security, list_rows
 from store import Column, Setup, Store
@@ -99,7 +101,7 @@ def parse_arguments() -> argparse.Namespace:
     except re.PatternError as error:
         parser.error(f"--rows {args.rows} is no regular expression: {error}")
     args.is_complete = len(args.builds) == 1 and all(
-        getattr(args, it) == parser.get_default(it) for it in ("rows", "nodes", "turns", "keys")
+        getattr(args, it) == parser.get_default(it) for it in ("rows", "nodes", "keys")
     )
     return args
 
@@ -135,9 +137,11 @@ def main() -> int:
         measure_bulk_turn([it for it in commands if it == JOIN], count, whole_clusters, report)
 
     is_recorded = args.is_complete and not skipped
-    title, command = "All features beside Valkey", "perf/features/run.py"
+    title, command = "All features beside Valkey", f"perf/features/run.py --turns {args.turns}"
     with record_output("features", title, command) if is_recorded else contextlib.nullcontext():
         report.print_table()
+    if is_recorded:
+        find_result("features").with_suffix(".svg").write_text(draw_chart(report.find_gaps()))
     if skipped:
         print(f"- {notice}")
     return int(bool(report.failures))
