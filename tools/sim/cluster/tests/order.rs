@@ -87,6 +87,8 @@ fn each_increment_gets_a_number_of_its_own_unless_availability_is_chosen() {
         let script = &mut start("N=3", None);
         script.alter_default_keyspace(&[choice]);
         assert!(!are_numbers_unique(script, ["INCR k"; 2]), "{choice:?}");
+        // With W = 1, the last increment may not have reached a majority yet.
+        script.settle();
         assert_eq!(script.redis(0, "GET k"), "30", "{choice:?}");
     }
 }
