@@ -29,6 +29,19 @@ pub fn leaf_of(hash: u64) -> u8 {
     hash as u8
 }
 
+/// Splits keys into groups that can be written at once. Ordered writes of one leaf compete, so a group
+/// has at most one key of each.
+pub fn split_into_waves(keys: impl IntoIterator<Item = Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
+    let (mut waves, mut counts) = (Vec::<Vec<_>>::new(), [0; LEAVES]);
+    for key in keys {
+        let count = &mut counts[usize::from(leaf_of(key_hash(&key)))];
+        *count += 1;
+        waves.resize_with(waves.len().max(*count), Vec::new);
+        waves[*count - 1].push(key);
+    }
+    waves
+}
+
 /// Wraps on overflow. Replicas with equal totals skip the exchange of their 256 sums.
 pub fn sum_leaves(sums: &LeafSums) -> u64 {
     sums.iter().fold(0, |sum, leaf| sum.wrapping_add(*leaf))
@@ -330,6 +343,20 @@ mod tests {
         if let Some(object) = object {
             replicas[step.replica].store(step.key, object);
         }
+    }
+
+    #[test]
+    fn waves_have_each_key_once_and_no_leaf_twice() {
+        let keys = Vec::from_iter((0..3000_u32).map(|n| n.to_be_bytes().to_vec()));
+        let waves = split_into_waves(keys.clone());
+        assert!(waves.len() < 30, "{}", waves.len());
+        for wave in &waves {
+            let leaves = wave.iter().map(|key| leaf_of(key_hash(key)));
+            assert_eq!(std::collections::BTreeSet::from_iter(leaves).len(), wave.len());
+        }
+        let mut all = waves.concat();
+        all.sort();
+        assert_eq!(all, keys);
     }
 
     proptest! {

@@ -17,8 +17,6 @@
 //! during it may or may not be. The position in the page is the only state of a listing, so any
 //! node can continue it and another replica can take over from a failed one.
 
-use std::collections::BTreeMap;
-
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::Effect;
@@ -33,7 +31,7 @@ use crate::ids::{NodeId, PartitionId};
 use crate::leaves::{LEAVES, LeafSet};
 use crate::placement::subpartition::Subpartition;
 use crate::quorum::{Peer, QuorumSize, ReplicaSet, saturate_to_u8};
-use crate::rpc::listing::{Chunk, ChunkLimit, PartitionKeys};
+use crate::rpc::listing::{Chunk, ChunkLimit, KeySummary, PartitionKeys};
 use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
 
 /// Longest wait for a chunk before failover; a cold disk reads 256 KiB in under 100 ms.
@@ -367,7 +365,7 @@ impl ListCoordinator {
 
     /// Adds the live keys of a chunk, up to the last key that all R replicas have listed.
     fn merge_chunk(&mut self) {
-        let mut copies: BTreeMap<Vec<u8>, Vec<Vec<u8>>> = BTreeMap::new();
+        let mut copies = Vec::new();
         let mut bound: Option<Vec<u8>> = None;
         for ListedReplica { leaves, state, .. } in self.replicas.drain(..) {
             let ReplicaState::Keys(PartitionKeys { entries, is_complete }) = state else {
@@ -379,20 +377,22 @@ impl ListCoordinator {
             {
                 bound = Some(last.key.clone());
             }
-            for entry in entries.into_iter().filter(|entry| leaves.contains_key(&entry.key)) {
-                copies.entry(entry.key).or_default().push(entry.object);
-            }
+            copies.extend(entries.into_iter().filter(|entry| leaves.contains_key(&entry.key)));
         }
+        // Merges one sorted run per replica.
+        copies.sort_by(|a, b| a.key.cmp(&b.key));
         self.sets.clear();
-        if let Some(last) = self.find_size_bound(copies.keys()) {
+        let is_same_key = |a: &KeySummary, b: &KeySummary| a.key == b.key;
+        if let Some(last) = self.find_size_bound(copies.chunk_by(is_same_key).map(|it| &it[0].key))
+        {
             bound = Some(bound.map_or(last.clone(), |bound| bound.min(last.clone())));
         }
-        for (key, objects) in copies {
-            let skips_last = seeded(Bug::ListSkipsKey);
+        for copies in copies.chunk_by_mut(is_same_key) {
+            let (key, skips_last) = (std::mem::take(&mut copies[0].key), seeded(Bug::ListSkipsKey));
             if bound.as_ref().is_some_and(|bound| key > *bound || (skips_last && key == *bound)) {
                 break;
             }
-            self.keys.extend(self.to_live_key(key, &objects));
+            self.keys.extend(self.to_live_key(key, copies));
         }
         self.position = match bound {
             Some(bound) => {
@@ -418,20 +418,25 @@ impl ListCoordinator {
 
     /// The key, if the merged object has a value. A key whose object is corrupt is listed without
     /// details: showing a dead key is better than hiding a live one.
-    fn to_live_key(&self, key: Vec<u8>, objects: &[Vec<u8>]) -> Option<LiveKey> {
-        let merged = merge_all(objects.iter().map(Vec::as_slice)).ok().flatten();
-        let Some(Ok(object)) = merged.as_deref().map(ObjectRef::decode) else {
-            return Some(LiveKey { key, siblings: 0, bytes: 0, hlc: Hlc::default() });
+    fn to_live_key(&self, key: Vec<u8>, copies: &[KeySummary]) -> Option<LiveKey> {
+        let (first, merged) = (&copies.first()?.object, &mut None);
+        let object = match copies.iter().all(|it| it.object == *first) {
+            true => first,
+            false => merged.insert(
+                merge_all(copies.iter().map(|it| &it.object[..]))
+                    .ok()
+                    .flatten()
+                    .unwrap_or_default(),
+            ),
         };
-        let shown: Vec<_> =
-            select_visible(&object, self.request.conflicts, self.request.wall_millis).collect();
-        if shown.is_empty() && !seeded(Bug::ListShowsDeleted) {
-            return None;
+        let mut live = LiveKey { key, siblings: 0, bytes: 0, hlc: Hlc::default() };
+        let Ok(object) = ObjectRef::decode(object) else { return Some(live) };
+        for sibling in select_visible(&object, self.request.conflicts, self.request.wall_millis) {
+            live.siblings = live.siblings.saturating_add(1);
+            live.bytes += read_summarized_len(&sibling);
+            live.hlc = live.hlc.max(sibling.hlc);
         }
-        let siblings = u16::try_from(shown.len()).unwrap_or(u16::MAX);
-        let bytes = shown.iter().map(read_summarized_len).sum();
-        let hlc = shown.iter().map(|sibling| sibling.hlc).max().unwrap_or_default();
-        Some(LiveKey { key, siblings, bytes, hlc })
+        (live.siblings > 0 || seeded(Bug::ListShowsDeleted)).then_some(live)
     }
 
     /// Too few replicas are left: returns the keys found so far, or an error if the page has not

@@ -2,13 +2,15 @@
 
 use clap::Args;
 use coronet_net::client::{Client, ClientError};
-use futures_util::stream::{self, TryStreamExt};
+use coronet_ring::leaves::split_into_waves;
+use futures_util::stream::{FuturesUnordered, TryStreamExt};
 
 use super::confirm::require_consent;
 use super::print;
 use crate::common::exit::CliError;
 
-const MAX_PENDING_DELETIONS: usize = 128;
+/// Of so many keys, most waves are full.
+const PAGE_KEYS: usize = 10_000;
 
 #[derive(Debug, Args)]
 pub struct TruncateArgs {
@@ -27,24 +29,35 @@ pub(super) async fn truncate_keyspace(
     let name = &args.name;
     let loss = format!("this deletes all keys of {name} on all nodes");
     require_consent(&loss, "delete them?", args.yes)?;
-    let client = &client.keyspace(name);
-    let keys = stream::try_unfold(client.list(b""), async |mut listing| {
-        Ok::<_, ClientError>(listing.next().await?.map(|listed| (listed.key, listing)))
-    });
-    let deletions = keys.map_ok(|key| async move { client.delete(&key).await });
-    let mut deletions = std::pin::pin!(deletions.try_buffer_unordered(MAX_PENDING_DELETIONS));
-    let mut count = 0_u64;
-    loop {
-        match tokio::task::unconstrained(deletions.try_next()).await.map_err(CliError::from) {
-            Ok(Some(_)) => count += 1,
-            Ok(None) => return print(format!("deleted {count} keys of {name}\n").as_bytes()),
-            Err(error) if count == 0 => return Err(error),
-            Err(error) => {
-                let text = format!(
-                    "{error}; at least {count} keys are deleted, run the command again for the rest"
-                );
-                return Err(CliError::new(error.exit, text));
+    let mut count = 0;
+    match delete_keys(&client.keyspace(name), &mut count).await.map_err(CliError::from) {
+        Ok(()) => print(format!("deleted {count} keys of {name}\n").as_bytes()),
+        Err(error) if count == 0 => Err(error),
+        Err(error) => {
+            let text = format!(
+                "{error}; at least {count} keys are deleted, run the command again for the rest"
+            );
+            Err(CliError::new(error.exit, text))
+        }
+    }
+}
+
+async fn delete_keys(client: &Client, count: &mut u64) -> Result<(), ClientError> {
+    let (mut listing, mut has_more) = (client.list(b""), true);
+    while has_more {
+        let mut page = Vec::new();
+        while has_more && page.len() < PAGE_KEYS {
+            let listed = listing.next().await?;
+            has_more = listed.is_some();
+            page.extend(listed.map(|it| it.key));
+        }
+        for wave in split_into_waves(page) {
+            let mut deletions =
+                FuturesUnordered::from_iter(wave.iter().map(|key| client.delete(key)));
+            while tokio::task::unconstrained(deletions.try_next()).await?.is_some() {
+                *count += 1;
             }
         }
     }
+    Ok(())
 }

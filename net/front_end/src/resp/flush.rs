@@ -1,9 +1,11 @@
-//! FLUSHDB and FLUSHALL: lists a page of keys, deletes them, and continues with the next page.
+//! FLUSHDB and FLUSHALL: lists a page of keys, deletes them in [waves](split_into_waves), and continues
+//! with the next page. The deletions of a wave travel in one batch per core and peer.
 //!
 //! The deletions are plain requests, which the node orders where it orders a SET. Each node deletes
 //! all keys, also for a cluster client, which may not know all nodes.
 
 use coronet_ring::KeyspaceId;
+use coronet_ring::leaves::split_into_waves;
 use coronet_wire::codec::{ListBody, ListPage, Request};
 use coronet_wire::limits::MAX_LIST_PAGE_ENTRIES;
 use coronet_wire::{ErrorCode, Op, ReplyFrame, Status};
@@ -13,14 +15,12 @@ use super::key_writes::KeyWrites;
 use super::reply::Encoder;
 use super::requests::Requests;
 
-const MAX_PENDING_DELETIONS: usize = 128;
-
 #[derive(Debug)]
 pub(super) struct FlushTask {
     /// Never empty; the last one is being emptied. Only the first must exist.
     databases: Vec<KeyspaceId>,
     /// The keys of the page whose deletion has not started.
-    keys: Vec<Vec<u8>>,
+    waves: Vec<Vec<Vec<u8>>>,
     key_bytes: usize,
     /// Of the next page; empty at the start, and after the last one.
     cursor: Vec<u8>,
@@ -33,7 +33,7 @@ impl FlushTask {
     pub(super) fn new(databases: Vec<KeyspaceId>) -> Self {
         FlushTask {
             databases,
-            keys: Vec::new(),
+            waves: Vec::new(),
             key_bytes: 0,
             cursor: Vec::new(),
             pending_deletions: 0,
@@ -65,7 +65,7 @@ impl FlushTask {
         reply: &ReplyFrame<'_>,
         requests: &mut Requests<'_>,
     ) -> bool {
-        let id = reply.header.request_id;
+        let first_id = reply.header.request_id - part as u64;
         self.writes.record_reply(reply);
         let has_next = self.databases.len() > 1;
         let is_absent =
@@ -77,15 +77,16 @@ impl FlushTask {
         }
         if reply.header.op != Op::List.to_u8() {
             self.pending_deletions -= 1;
-            self.delete_next_key(id, requests);
         } else if self.error.is_none() && !is_absent {
             self.add_page(reply.body);
-            (id..).take(MAX_PENDING_DELETIONS).for_each(|id| self.delete_next_key(id, requests));
+        }
+        if self.pending_deletions == 0 && self.error.is_none() {
+            self.delete_next_wave(first_id, requests);
         }
         let has_more = has_next || !self.cursor.is_empty();
         if self.pending_deletions == 0 && self.error.is_none() && has_more {
             self.databases.pop_if(|_| self.cursor.is_empty());
-            self.request_page(id - part as u64, requests);
+            self.request_page(first_id, requests);
             return false;
         }
         self.pending_deletions == 0
@@ -94,19 +95,19 @@ impl FlushTask {
     fn add_page(&mut self, body: &[u8]) {
         match ListPage::decode(body) {
             Ok(page) => {
-                self.keys = page.entries().map(|entry| entry.key.to_vec()).collect();
-                self.key_bytes = self.keys.iter().map(Vec::len).sum();
+                self.waves = split_into_waves(page.entries().map(|entry| entry.key.to_vec()));
+                self.key_bytes = self.waves.iter().flatten().map(Vec::len).sum();
                 self.cursor = page.cursor().to_vec();
             }
             Err(error) => self.error = Some(describe_invalid_reply(error)),
         }
     }
 
-    fn delete_next_key(&mut self, id: u64, requests: &mut Requests<'_>) {
-        if let Some(key) = self.keys.pop().filter(|_| self.error.is_none()) {
+    fn delete_next_wave(&mut self, first_id: u64, requests: &mut Requests<'_>) {
+        self.select_database(requests);
+        for (id, key) in (first_id..).zip(self.waves.pop().unwrap_or_default()) {
             self.pending_deletions += 1;
             self.key_bytes -= key.len();
-            self.select_database(requests);
             requests.send_delete(id, &key);
         }
     }

@@ -80,6 +80,9 @@ fn collect_distinct_values<'a>(object: &ObjectRef<'a>) -> Vec<SiblingRef<'a>> {
 pub fn summarize(object: &ObjectRef<'_>, omitted_bytes: usize) -> Result<Vec<u8>, ObjectError> {
     let length =
         |value: &[u8]| u32::try_from(value.len() + omitted_bytes).unwrap_or(u32::MAX).to_le_bytes();
+    if let Some(only) = object.find_only_sibling().filter(|only| !only.tombstone) {
+        return Ok(object.with_only_sibling(&SiblingRef { value: &length(only.value), ..only }));
+    }
     let lengths: Vec<[u8; 4]> = object.siblings().map(|sibling| length(sibling.value)).collect();
     let siblings: Vec<_> = object
         .siblings()

@@ -19,11 +19,18 @@ impl ObjectRef<'_> {
 
     /// The encoded object with an empty value; `None` unless it has one sibling.
     pub fn without_value(&self) -> Option<Vec<u8>> {
-        let only = self.find_only_sibling()?;
-        let mut bytes = self.bytes[..self.bytes.len() - self.siblings.len()].to_vec();
-        SiblingRef { value: &[], ..only }.write(&mut bytes);
+        Some(self.with_only_sibling(&SiblingRef { value: &[], ..self.find_only_sibling()? }))
+    }
+
+    /// This object, which has one sibling, encoded with another value in that.
+    pub(crate) fn with_only_sibling(&self, only: &SiblingRef<'_>) -> Vec<u8> {
+        let start = &self.bytes[..self.bytes.len() - self.siblings.len()];
+        let mut bytes =
+            Vec::with_capacity(start.len() + only.max_encoded_len() + self.extensions.len());
+        bytes.extend_from_slice(start);
+        only.write(&mut bytes);
         bytes.extend_from_slice(self.extensions);
-        Some(bytes)
+        bytes
     }
 
     fn hash_without_states(&self) -> u64 {
