@@ -43,6 +43,7 @@ fn propose_put(spares_unseen: bool) -> (Vec<String>, usize) {
                 let values = object.values().map(|it| String::from_utf8_lossy(it.value).into());
                 return (values.collect(), prepares);
             }
+            Step::Short(_) => panic!("these ballots find no differences"),
         };
         for from in [0, 1].map(NodeId) {
             let copy = if is_head { cut_head(&old) } else { Some(old.clone()) };

@@ -1,7 +1,9 @@
 //! [Fuzz targets](coronet_wire::fuzz) of what other nodes send.
 
 use coronet_ring::Topology;
+use coronet_ring::consensus;
 use coronet_ring::gossip::message::Message;
+use coronet_ring::rpc::step::Step;
 use coronet_wire::ParseOutcome;
 use coronet_wire::fuzz::Entry;
 
@@ -50,8 +52,15 @@ pub fn check_peer_message(bytes: &[u8]) {
     }
 }
 
-/// A message, also as the fast path reads it.
+/// A message, also as the fast path reads it; or a step or batch in one.
 fn check_peer_call(bytes: &[u8]) {
+    let _ = Step::decode(bytes).map(|step| (step.ballot(), step.key(), step.find_object()));
+    if let Some(batch) = consensus::Batch::decode(bytes) {
+        assert_eq!(
+            consensus::Batch::decode(&batch.encode()).map(|it| it.selection),
+            Some(batch.selection)
+        );
+    }
     let _ = Record::parse(bytes).map(|record| record.action.to_call());
     let _ = Answer::parse(bytes).and_then(|(_, answer)| answer).map(Answer::to_reply);
     check_peer_message(bytes);

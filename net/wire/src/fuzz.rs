@@ -131,6 +131,7 @@ pub fn check_object(bytes: &[u8]) {
         for selection in Selection::decode(&field).into_iter().chain(others) {
             let _ = ExcerptCutter::new(0).cut(0, bytes, &selection);
             let _ = data_types::read_part(&object, 0, &selection);
+            let _ = data_types::cut_part(&object, &selection);
         }
     }
 }

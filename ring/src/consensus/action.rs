@@ -6,6 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::RecordValue;
 use super::batch::Batch;
 use super::draft::{Draft, DraftWrite};
+use super::partial::can_be_partial;
 use super::script::{ScriptCall, ScriptForm, ScriptInput, ScriptRunner};
 use super::{Action, Condition, ConditionalWrite};
 use crate::causality::apply::{Author, WriteClass};
@@ -58,15 +59,26 @@ impl Stamp<'_> {
 }
 
 /// The encoded [`Selection`] of what a write needs of a typed value; empty if that may be all of it.
-fn select_part(request: &ConditionalWrite<'_>) -> Vec<u8> {
+fn select_part(request: &ConditionalWrite<'_>, object: &ObjectRef<'_>) -> Vec<u8> {
     match (request.action, request.condition) {
-        (Action::Batch(_) | Action::Import(_), _) => Vec::new(),
-        (Action::Script(call), _) => ScriptCall::decode(call)
-            .filter(|call| call.form == ScriptForm::Command)
-            .map_or_else(Vec::new, |call| call.source.to_vec()),
+        (Action::Script(call), _) if let Some(selection) = find_own_selection(call) => {
+            selection.to_vec()
+        }
+        (Action::Import(_), _) => Vec::new(),
+        (Action::Batch(_) | Action::Script(_), _) if !can_be_partial(object) => Vec::new(),
+        (Action::Batch(_) | Action::Script(_), Condition::FieldAbsent(_)) => Vec::new(),
+        (Action::Batch(batch), _) => {
+            Batch::decode(batch).map_or_else(Vec::new, |it| it.selection.to_vec())
+        }
         (_, Condition::FieldAbsent(name)) => Selection::encode(DataType::Map, [name]),
         _ => Selection::encode_outline(Outline::NO_BYTES).to_vec(),
     }
+}
+
+/// Without one, each command of the call [loads](Draft::load) what it needs.
+fn find_own_selection(call: &[u8]) -> Option<&[u8]> {
+    let call = ScriptCall::decode(call)?;
+    (call.form == ScriptForm::Command && !call.source.is_empty()).then_some(call.source)
 }
 
 /// A key as one write finds it.
@@ -88,7 +100,7 @@ impl<'a> Subject<'a> {
         let mut values = Vec::new();
         if !request.is_blind() {
             let selection =
-                if object.has_typed_sibling() { select_part(request) } else { Vec::new() };
+                if object.has_typed_sibling() { select_part(request, &object) } else { Vec::new() };
             let (now, selection) = (stamp.clock.wall_micros / 1000, Selection::decode(&selection));
             values = data_types::read_selected(&object, write.conflicts, now, selection.as_ref())?;
         }
@@ -396,8 +408,14 @@ impl<'a> Subject<'a> {
         into: &mut Vec<u8>,
     ) -> Result<(AppliedChange, Vec<u8>), ChangeError> {
         let runner = self.stamp.runner.ok_or(MutationError::Malformed)?;
+        let mut draft = self.start_draft();
+        if (call.form != ScriptForm::Command || call.source.is_empty())
+            && can_be_partial(&self.object)
+        {
+            draft.leave_rest_in(&self.object, self.now_millis());
+        }
         let input = ScriptInput {
-            draft: self.start_draft(),
+            draft,
             now: self.stamp.clock.wall_micros,
             max_value_bytes: self.write.max_value_bytes,
             seed: xxh3_64(&self.write.token),

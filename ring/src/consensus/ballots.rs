@@ -19,6 +19,14 @@ pub(super) const MAX_CONGESTION_TIME: Micros = 3_000_000;
 /// Forwarded operations from this size on fill a link for as long. Smaller ones are admitted by their number.
 const MIN_LARGE_FORWARD_BYTES: usize = 32 << 10;
 
+/// A smaller copy costs less than a step that spares its transfer. Most values in simulations are short.
+const MIN_LARGE_COPY_BYTES: usize = if cfg!(debug_assertions) { 1 << 10 } else { 16 << 10 };
+/// After the promise of a large copy, a core expects more of them for this long.
+const LARGE_COPY_TIME: Micros = 10_000_000;
+
+/// Encodes an object as its difference from the one that it replaces, if that is much shorter.
+pub type FindDifference = fn(&[u8], &[u8]) -> Option<Vec<u8>>;
+
 /// Shared by the proposers of a core. The dots of a round have this actor, and count from its ballot.
 /// The actor of a replica would not do: its next plain write would cover a pending proposal.
 #[derive(Debug)]
@@ -28,6 +36,7 @@ pub struct Ballots {
     /// Names [`World::now`], from the first promise on.
     pub(super) clock: Option<ClockId>,
     advances_until: Micros,
+    large_copies_until: Micros,
     congested_until: Micros,
     /// Likewise for forwarded operations, which show no progress of any replica.
     forwarding_until: Micros,
@@ -38,6 +47,7 @@ pub struct Ballots {
     /// Until when the disks of these nodes count as full.
     pub(super) full_until: BTreeMap<NodeId, Micros>,
     pub(super) runner: Option<Rc<dyn ScriptRunner>>,
+    pub(super) find_difference: FindDifference,
 }
 
 impl Ballots {
@@ -48,17 +58,23 @@ impl Ballots {
             last: 0,
             clock: None,
             advances_until: 0,
+            large_copies_until: 0,
             congested_until: 0,
             forwarding_until: 0,
             backlog_until: 0,
             promise_time: 0,
             full_until: BTreeMap::new(),
             runner: None,
+            find_difference: |_, _| None,
         }
     }
 
     pub fn with_runner(self, runner: Rc<dyn ScriptRunner>) -> Self {
         Ballots { runner: Some(runner), ..self }
+    }
+
+    pub fn with_differences(self, find_difference: FindDifference) -> Self {
+        Ballots { find_difference, ..self }
     }
 
     /// Whether the rounds of this core make progress, so that a slow one is only behind others.
@@ -79,7 +95,14 @@ impl Ballots {
         now < self.congested_until.max(self.forwarding_until)
     }
 
+    pub(super) fn expects_large_copy(&self, now: Micros) -> bool {
+        now < self.large_copies_until
+    }
+
     pub(super) fn record_copy(&mut self, bytes: usize, now: Micros) {
+        if bytes >= MIN_LARGE_COPY_BYTES {
+            self.large_copies_until = now.saturating_add(LARGE_COPY_TIME);
+        }
         if bytes > MAX_NARROW_BYTES {
             self.congested_until = extend_congestion(self.congested_until, bytes, now);
         }

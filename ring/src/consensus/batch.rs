@@ -5,15 +5,19 @@ use crate::Expiry;
 use crate::bytes::Reader;
 
 const RELATIVE_BIT: u32 = 1 << 31;
+const SELECTION_BIT: u32 = 1 << 30;
 
 /// Encoded as the time u64, and per step its expiry u64 (0 for none) and its write (u32 length,
-/// bytes). The highest bit of the length marks a relative expiry. A [`Draft`](super::Draft) defines
-/// the result.
+/// bytes). The highest bit of the length marks a relative expiry. The next one marks bytes that are
+/// the selection instead of a write. A [`Draft`](super::Draft) defines the result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch<'a> {
     /// Milliseconds since the Unix epoch. A step whose expiry is no later deletes the value.
     pub now: u64,
     pub steps: Vec<BatchStep<'a>>,
+    /// The encoded [part](crate::data_types::read_part) of a set or map that is enough for the steps,
+    /// and for the client. Empty for the whole value.
+    pub selection: &'a [u8],
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +40,7 @@ impl<'a> Batch<'a> {
     pub const MAX_STEPS: usize = 16_384;
 
     pub fn new(now: u64, steps: Vec<BatchStep<'a>>) -> Self {
-        Batch { now, steps }
+        Batch { now, steps, selection: &[] }
     }
 
     /// Lets the relative expiries count from `now`. Without any, the batch retains its time, and
@@ -57,9 +61,14 @@ impl<'a> Batch<'a> {
         for step in &self.steps {
             let write = step.write.encode();
             bytes.extend(step.expiry.map_or(0, |expiry| expiry.0.max(1)).to_le_bytes());
-            let len = write.len() as u32; // a frame is below 2 GiB
+            let len = write.len() as u32; // a frame is below 1 GiB
             bytes.extend((len | if step.is_relative { RELATIVE_BIT } else { 0 }).to_le_bytes());
             bytes.extend(write);
+        }
+        if !self.selection.is_empty() {
+            bytes.extend(0_u64.to_le_bytes());
+            bytes.extend((self.selection.len() as u32 | SELECTION_BIT).to_le_bytes());
+            bytes.extend(self.selection);
         }
         bytes
     }
@@ -70,7 +79,12 @@ impl<'a> Batch<'a> {
         while !reader.is_empty() {
             let expiry = Some(Expiry(reader.u64()?)).filter(|expiry| expiry.0 > 0);
             let len = reader.u32()?;
-            let write = ConditionalWrite::decode(reader.take((len & !RELATIVE_BIT) as usize)?)?;
+            let bytes = reader.take((len & !(RELATIVE_BIT | SELECTION_BIT)) as usize)?;
+            if len & SELECTION_BIT != 0 {
+                batch.selection = bytes;
+                continue;
+            }
+            let write = ConditionalWrite::decode(bytes)?;
             if batch.steps.len() == Self::MAX_STEPS
                 || write.condition == Condition::Unchanged
                 || matches!(write.action, Action::Batch(_) | Action::Import(_) | Action::Script(_))

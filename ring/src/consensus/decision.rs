@@ -6,6 +6,8 @@ use coronet_probe::{Bug, seeded};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::action::{Stamp, Subject};
+use super::batch::Batch;
+use super::partial::can_be_partial;
 use super::script::{ScriptAccess, ScriptCall};
 use super::{Action, ConditionalWrite};
 use crate::causality::repetition::{Repetition, knows_token, remember_tokens, toggle_binding};
@@ -15,7 +17,7 @@ use crate::causality::update::{
     AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind,
     find_earlier_attempt,
 };
-use crate::data_types::MutationError;
+use crate::data_types::{MutationError, Selection, cut_part};
 use crate::rpc::ReplicaError;
 use crate::rpc::operation::{Verdict, Write, Written};
 use crate::rpc::register::Refusal;
@@ -255,8 +257,8 @@ impl Trial<'_> {
     }
 
     fn build_verdict_with(&self, applied: Option<AppliedChange>, script_reply: Vec<u8>) -> Verdict {
-        let found = self.current.as_bytes();
-        let is_wanted = applied.is_none() || self.request.returns_previous;
+        let is_wanted =
+            self.request.returns_previous || (applied.is_none() && !self.request.omits_found);
         let written = applied.map(|applied| Written {
             hlc: applied.hlc,
             context: applied.context.limit_dots(applied.dot.unwrap_or(self.stamp.last_dot)),
@@ -267,9 +269,19 @@ impl Trial<'_> {
         });
         Verdict {
             written,
-            found: (is_wanted && !found.is_empty()).then(|| found.to_vec()),
+            found: is_wanted.then(|| self.cut_found()).filter(|found| !found.is_empty()),
             tested_at: self.stamp.clock.wall_micros / 1000,
         }
+    }
+
+    /// The client of a batch gets the part on which the steps have run.
+    fn cut_found(&self) -> Vec<u8> {
+        let cut_selected = || {
+            let Action::Batch(batch) = self.request.action else { return None };
+            cut_part(&self.current, &Selection::decode(Batch::decode(batch)?.selection)?)
+        };
+        let part = can_be_partial(&self.current).then(cut_selected).flatten();
+        part.unwrap_or_else(|| self.current.as_bytes().to_vec())
     }
 }
 

@@ -12,11 +12,12 @@ use super::action::Stamp;
 use super::decision::decide_write;
 use super::script::ScriptRunner;
 use super::survey::find_base;
+use super::{Action, Batch, ConditionalWrite};
 use crate::causality::object::hash_head;
 use crate::causality::replacement::Base;
 use crate::causality::token_clock::TokenClock;
 use crate::quorum::ReplicaSet;
-use crate::rpc::operation::{Operation, Purpose, Verdict};
+use crate::rpc::operation::{Operation, Purpose, Verdict, Write};
 use crate::rpc::register::{Ballot, Content, Register};
 use crate::rpc::step::Premise;
 use crate::{Actor, Dot, Hlc, Micros, ObjectRef};
@@ -133,5 +134,15 @@ impl Premise {
         self.wall_micros <= clock.wall_micros.saturating_add(MAX_CLOCK_LEAD)
             && Hlc::from_micros(self.wall_micros) > stable_point
             && (self.is_time_unsteady || !clock.is_unsteady)
+    }
+}
+
+impl Write {
+    /// Whether the verdict of a success has the replaced object, and not only a part of it.
+    pub fn returns_whole_value(&self) -> bool {
+        ConditionalWrite::decode(&self.body).is_none_or(|request| match request.action {
+            Action::Batch(batch) => Batch::decode(batch).is_none_or(|it| it.selection.is_empty()),
+            _ => request.returns_previous,
+        })
     }
 }

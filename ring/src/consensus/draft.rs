@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use coronet_probe::{Bug, seeded};
 
 use super::batch::BatchStep;
+use super::partial::{Loaded, PartialValue};
 use super::{Action, Condition};
-use crate::Expiry;
 use crate::data_types::{Mutation, MutationError, MutationOp, TypedValue};
+use crate::{Expiry, ObjectError, ObjectRef};
 
 /// The step has changed nothing; the other steps still apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +65,8 @@ pub struct Draft {
     /// The number to which the increments of a replaced value have added.
     start: i64,
     edits: BTreeMap<Vec<u8>, Edit>,
+    /// Set while `value` may lack members or fields.
+    partial: Option<Box<PartialValue>>,
 }
 
 impl Draft {
@@ -72,6 +75,44 @@ impl Draft {
     /// `has_plain_value`: any sibling has plain bytes.
     pub fn new(value: TypedValue, expiry: Expiry, has_plain_value: bool) -> Self {
         Draft { value: Some(value), expiry: Some(expiry), has_plain_value, ..Draft::default() }
+    }
+
+    /// Says that a set or map is only a part of the value of this object at the time `now`.
+    pub(super) fn leave_rest_in(&mut self, object: &ObjectRef<'_>, now: u64) {
+        self.partial = self.count_elements().map(|_| Box::new(PartialValue::new(object, now)));
+    }
+
+    /// Whether a command must [load](Self::load) what it depends on.
+    pub fn is_partial(&self) -> bool {
+        self.partial.is_some()
+    }
+
+    /// Adds the members or fields of an encoded selection to the value; all if it is empty.
+    pub fn load(&mut self, selection: &[u8]) -> Result<(), ObjectError> {
+        let Some(partial) = &mut self.partial else { return Ok(()) };
+        let mut stored = match partial.load(selection)? {
+            Loaded::Nothing => return Ok(()),
+            Loaded::Part(part) => part,
+            Loaded::Whole(whole) => {
+                self.partial = None;
+                whole
+            }
+        };
+        for name in self.edits.keys() {
+            match (&mut stored, &mut self.value) {
+                (Some(TypedValue::Map(all)), Some(TypedValue::Map(edited))) => {
+                    all.remove(name);
+                    all.extend(edited.remove_entry(name));
+                }
+                (Some(TypedValue::Set(all)), Some(TypedValue::Set(edited))) => {
+                    all.remove(name);
+                    all.extend(edited.take(name));
+                }
+                _ => return Err(ObjectError::Malformed),
+            }
+        }
+        self.value = stored;
+        Ok(())
     }
 
     pub fn value(&self) -> Option<&TypedValue> {

@@ -49,6 +49,7 @@ mod group;
 mod handover;
 mod latest;
 mod maxima;
+mod partial;
 mod promises;
 mod proposer;
 mod relay;

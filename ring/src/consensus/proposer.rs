@@ -282,6 +282,9 @@ impl Proposer {
                 self.on_leader_reply(from, response, world, effects);
             }
             Phase::Alone if from == world.me => self.on_lone_reply(response, world, effects),
+            Phase::Running(round) | Phase::Finishing(round)
+                if matches!(response, Some(Reply::Refused(ReplicaError::MissingBase)))
+                    && round.send_whole(from, effects) => {}
             Phase::Running(round) => {
                 round.record(from, response, world);
                 self.advance_round(world, effects);

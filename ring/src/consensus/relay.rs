@@ -9,6 +9,7 @@ use crate::Micros;
 use crate::coordinate::LATE_RESPONSE_TIMEOUT;
 use crate::coordinate::budget::Budget;
 use crate::quorum::{AckSummary, ReplicaSet};
+use crate::rpc::step::StoreRole;
 
 const OWN: usize = 0;
 /// After this time without a result, the third replica gets the proposal, too, if the budget allows.
@@ -89,6 +90,15 @@ impl Relay {
 
     pub fn list_pending(&self) -> impl Iterator<Item = usize> {
         (0..self.len).filter(|at| matches!(self.parts[*at], Part::Asked | Part::Releasing))
+    }
+
+    /// The role of the commit whose response the round awaits from this replica.
+    pub fn find_pending_commit(&self, position: usize, is_release: bool) -> Option<StoreRole> {
+        match (self.parts.get(position)?, is_release) {
+            (Part::Releasing, true) => Some(StoreRole::Release),
+            (Part::Asked, false) if position == OWN => Some(StoreRole::Choice),
+            _ => None,
+        }
     }
 
     /// `agrees` is `None` if the replica may or may not have taken the step.

@@ -14,7 +14,7 @@ use crate::coordinate::Effect;
 use crate::quorum::{AckSummary, ReplicaSet};
 use crate::rpc::operation::Results;
 use crate::rpc::register::{Content, Register};
-use crate::rpc::step::{EncodedStep, Extent, Promise, Step, StoreRole, Wish};
+use crate::rpc::step::{EncodedStep, Extent, Promise, StoreRole, Wish};
 use crate::rpc::{Call, ReplicaError, Reply};
 use crate::{Cycle, Dot, Micros, NodeId, ObjectError};
 
@@ -56,10 +56,12 @@ pub(super) enum Progress {
 }
 
 enum Stage {
-    /// Begins a narrow prepare. The other replicas then only confirm the copy of the proposer's own.
+    /// Begins a narrow prepare, or one that expects a large copy. The other replicas then only confirm
+    /// the copy of the proposer's own.
     OwnPrepare {
         until: Micros,
         wants_head: bool,
+        is_narrow: bool,
     },
     /// Only a majority is asked. Unless it promises by then and is settled, a new round asks all.
     NarrowPrepare {
@@ -80,7 +82,10 @@ enum Stage {
     Accept {
         was_stored: bool,
     },
-    Commit(Call),
+    Commit {
+        object: Option<Vec<u8>>,
+        role: StoreRole,
+    },
 }
 
 pub(super) struct Round {
@@ -93,6 +98,8 @@ pub(super) struct Round {
     /// What the replicas are to store.
     register: Register,
     base: Option<Base>,
+    /// Of the new object from the copy of a majority. The steps then are short.
+    difference: Option<Vec<u8>>,
     /// The replicas have stored a note before their promises.
     is_noted: bool,
     /// Ends the doubts of the replicas, once a majority has committed.
@@ -119,11 +126,14 @@ impl Round {
         let mut votes = Votes::new(world.replicas);
         let prepare = build_prepare(&register, Wish { wants_head, known: None, needs_note });
         let is_first = !std::mem::replace(&mut task.has_prepared, true);
-        let stage = if is_first && task.can_prepare_narrowly() && world.replicas.moving.is_empty() {
+        let is_narrow = is_first && task.can_prepare_narrowly();
+        let has_large_copy = world.ballots.expects_large_copy(world.now)
+            && world.replicas.replicas.iter().any(|it| it.node == world.me && it.alive);
+        let stage = if (is_narrow || has_large_copy) && world.replicas.moving.is_empty() {
             votes.ask_only(world.me, prepare, effects);
             let time = (PROMISES_PER_NARROW_PREPARE * world.ballots.promise_time)
                 .clamp(MIN_NARROW_PREPARE_TIME, MAX_NARROW_PREPARE_TIME);
-            Stage::OwnPrepare { until: world.now + time, wants_head }
+            Stage::OwnPrepare { until: world.now + time, wants_head, is_narrow }
         } else {
             votes.ask_all(&prepare, effects);
             Stage::Prepare { stragglers_until: None }
@@ -136,6 +146,7 @@ impl Round {
             cycle: world.cycle,
             register,
             base: None,
+            difference: None,
             is_noted: needs_note,
             release: None,
             holders: None,
@@ -159,9 +170,10 @@ impl Round {
             Stage::OwnPrepare { until, .. }
             | Stage::NarrowPrepare { until }
             | Stage::NarrowAccept { until } => Some(until),
-            Stage::WidePrepare | Stage::WaryAccept | Stage::Accept { .. } | Stage::Commit(_) => {
-                None
-            }
+            Stage::WidePrepare
+            | Stage::WaryAccept
+            | Stage::Accept { .. }
+            | Stage::Commit { .. } => None,
         }
     }
 
@@ -186,8 +198,21 @@ impl Round {
 
     /// The object that the round has asked the replicas to merge.
     pub(super) fn find_committed(&self) -> Option<&[u8]> {
-        let Stage::Commit(Call::Step(commit)) = &self.stage else { return None };
-        if let Step::Store { object, .. } = commit.decode() { object } else { None }
+        if let Stage::Commit { object, .. } = &self.stage { object.as_deref() } else { None }
+    }
+
+    /// Repeats the step with its whole object, for a replica that could not expand it. Returns false
+    /// if no short step awaits that replica.
+    pub(super) fn send_whole(&self, to: NodeId, effects: &mut Vec<Effect>) -> bool {
+        if self.difference.is_none() || self.is_preparing() || !self.votes.is_pending(to) {
+            return false;
+        }
+        let request = match &self.stage {
+            Stage::Commit { object, role } => self.build_commit(object.as_deref(), *role),
+            _ => build_accept(&self.register),
+        };
+        effects.push(Effect::Send { to, request: Call::Step(request) });
+        true
     }
 
     /// Without a response, the node will send none.
@@ -240,17 +265,22 @@ impl Round {
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) -> Progress {
-        if let Stage::OwnPrepare { until, wants_head } = self.stage {
-            if world.now >= until {
-                return Progress::Next(None);
-            } else if self.votes.has_pending() {
+        if let Stage::OwnPrepare { until, wants_head, is_narrow } = self.stage {
+            if world.now < until && self.votes.has_pending() {
                 return Progress::Waiting;
+            } else if world.now >= until && is_narrow {
+                return Progress::Next(None);
             }
             let known = self.votes.find_promise(world.me).and_then(Promise::find_hash);
-            let prepare =
-                build_prepare(&self.register, Wish { wants_head, known, needs_note: false });
-            self.votes.ask_fastest(&prepare, effects);
-            self.stage = Stage::NarrowPrepare { until };
+            let wish = Wish { wants_head, known, needs_note: self.is_noted };
+            let prepare = build_prepare(&self.register, wish);
+            if is_narrow {
+                self.votes.ask_fastest(&prepare, effects);
+                self.stage = Stage::NarrowPrepare { until };
+            } else {
+                self.votes.ask_rest(&prepare, effects);
+                self.stage = Stage::Prepare { stragglers_until: None };
+            }
         }
         if let Stage::NarrowPrepare { until } = self.stage {
             let is_outbid = self.votes.iter().any(|vote| *vote == Vote::Outbid)
@@ -266,7 +296,7 @@ impl Round {
         if matches!(self.stage, Stage::WaryAccept) {
             if self.votes.iter().any(Vote::is_granted) {
                 self.stage = Stage::Accept { was_stored: true };
-                self.votes.ask_all(&build_accept(&self.register), effects);
+                self.votes.ask_all(&self.shorten_accept(), effects);
             }
             if self.votes.has_pending() {
                 return Progress::Waiting;
@@ -278,7 +308,7 @@ impl Round {
             if world.now >= until || !self.votes.has_pending() {
                 let was_stored = self.votes.can_have_stored();
                 self.stage = Stage::Accept { was_stored };
-                self.votes.ask_all(&build_accept(&self.register), effects);
+                self.votes.ask_all(&self.shorten_accept(), effects);
             }
             return Progress::Waiting;
         }
@@ -320,11 +350,11 @@ impl Round {
             | Stage::WidePrepare => self.propose(task, world, effects).unwrap_or(Progress::Failed),
             Stage::NarrowAccept { .. } | Stage::WaryAccept | Stage::Accept { .. } => {
                 match self.take_proposal() {
-                    Some(object) => self.commit(Some(&object), StoreRole::Release, effects),
+                    Some(object) => self.commit(Some(object), StoreRole::Release, effects),
                     None => Progress::Failed,
                 }
             }
-            Stage::Commit(_) => {
+            Stage::Commit { .. } => {
                 // A further round would take the responses for those to its prepare.
                 if let (Some(release), Progress::Decided(_)) = (&self.release, &self.result) {
                     self.votes.tell_all(release, effects);
@@ -395,7 +425,7 @@ impl Round {
         let stamp =
             Stamp { runner: world.ballots.runner.as_deref(), ..self.build_stamp(&survey, world) };
         let mut changed = None;
-        self.holders = None;
+        (self.holders, self.difference) = (None, None);
         self.result = Progress::Next(None);
         if is_own {
             let earlier = task.proposed.len();
@@ -423,13 +453,16 @@ impl Round {
                 });
             }
             self.base = both.and_then(|(old, new)| survey.find_base(&task.key, old, new));
+            self.difference = both
+                .filter(|(old, _)| !self.is_alone() && survey.is_on_majority(Some(old)))
+                .and_then(|(old, new)| (world.ballots.find_difference)(old, new));
             self.result = match decision.is_reservation {
                 true => Progress::Reserved,
                 false => Progress::Decided(decision.results),
             };
             // A reservation changes no value, so it need not be chosen.
             if decision.is_reservation && is_settled {
-                return Ok(self.commit(changed.as_deref(), StoreRole::Vote, effects));
+                return Ok(self.commit(changed, StoreRole::Vote, effects));
             }
         }
         let has_doubt = task.operation.is_sweep() || survey.has_doubt();
@@ -448,13 +481,8 @@ impl Round {
                 self.stage = Stage::Prepare { stragglers_until: Some(until) };
                 return Ok(Progress::Waiting);
             }
-            self.release =
-                has_doubt.then(|| self.build_commit(current.as_deref(), StoreRole::Release));
-            return Ok(self.commit(
-                current.as_deref().filter(|_| !is_spread),
-                StoreRole::Vote,
-                effects,
-            ));
+            self.release = has_doubt.then(|| self.build_release(current.as_deref()));
+            return Ok(self.commit(current.filter(|_| !is_spread), StoreRole::Vote, effects));
         }
         let skips_accept = self.is_alone() || seeded(Bug::ConditionCheckedBeforeWrite);
         match changed.or(current) {
@@ -464,9 +492,8 @@ impl Round {
                 Ok(Progress::Waiting)
             }
             object => {
-                self.release =
-                    has_doubt.then(|| self.build_commit(object.as_deref(), StoreRole::Release));
-                Ok(self.commit(object.as_deref(), StoreRole::Vote, effects))
+                self.release = has_doubt.then(|| self.build_release(object.as_deref()));
+                Ok(self.commit(object, StoreRole::Vote, effects))
             }
         }
     }
@@ -489,7 +516,7 @@ impl Round {
     }
 
     fn start_accept(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
-        let request = build_accept(&self.register);
+        let request = self.shorten_accept();
         let is_small = self.register.estimate_bytes() <= MAX_NARROW_BYTES;
         let until = self.compute_late_time(world.now);
         let full_until = &world.ballots.full_until;
@@ -505,20 +532,34 @@ impl Round {
         }
     }
 
+    fn shorten_accept(&self) -> Call {
+        Call::Step(match &self.difference {
+            Some(it) => build_accept(&self.register.with_proposal(it.clone())).to_short(),
+            None => build_accept(&self.register),
+        })
+    }
+
     fn commit(
         &mut self,
-        object: Option<&[u8]>,
+        object: Option<Vec<u8>>,
         role: StoreRole,
         effects: &mut Vec<Effect>,
     ) -> Progress {
-        let commit = self.build_commit(object, role);
-        self.votes.ask_all(&commit, effects);
-        self.stage = Stage::Commit(commit);
+        let commit = match &self.difference {
+            Some(difference) => self.build_commit(Some(difference), role).to_short(),
+            None => self.build_commit(object.as_deref(), role),
+        };
+        self.votes.ask_all(&Call::Step(commit), effects);
+        self.stage = Stage::Commit { object, role };
         Progress::Waiting
     }
 
-    fn build_commit(&self, object: Option<&[u8]>, role: StoreRole) -> Call {
-        Call::Step(EncodedStep::store(&self.register, object, self.base, role))
+    fn build_commit(&self, object: Option<&[u8]>, role: StoreRole) -> EncodedStep {
+        EncodedStep::store(&self.register, object, self.base, role)
+    }
+
+    fn build_release(&self, object: Option<&[u8]>) -> Call {
+        Call::Step(self.build_commit(object, StoreRole::Release))
     }
 }
 
@@ -526,6 +567,6 @@ fn build_prepare(register: &Register, wish: Wish) -> Call {
     Call::Step(EncodedStep::prepare(register.ballot, &register.key, wish))
 }
 
-fn build_accept(register: &Register) -> Call {
-    Call::Step(EncodedStep::store(register, None, None, StoreRole::Vote))
+fn build_accept(register: &Register) -> EncodedStep {
+    EncodedStep::store(register, None, None, StoreRole::Vote)
 }

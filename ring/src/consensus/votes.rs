@@ -80,6 +80,14 @@ impl Votes {
         }
     }
 
+    /// Adds all reachable replicas to the step.
+    pub(super) fn ask_rest(&mut self, request: &Call, effects: &mut Vec<Effect>) {
+        for voter in self.0.iter_mut().filter(|it| it.peer.alive && it.vote == Vote::Unasked) {
+            voter.vote = Vote::Pending;
+            effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
+        }
+    }
+
     /// Begins a step with the majority that has granted the last one first.
     pub(super) fn ask_granted(&mut self, request: &Call, effects: &mut Vec<Effect>) {
         for voter in &mut self.0 {

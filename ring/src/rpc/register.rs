@@ -165,6 +165,16 @@ impl Register {
         }
     }
 
+    /// This register with another object in its proposal.
+    pub fn with_proposal(&self, object: Vec<u8>) -> Self {
+        let content = match self.content {
+            Content::Proposed { cycle, .. } => Content::Proposed { object, cycle },
+            Content::Held { cycle, .. } => Content::Held { object, cycle },
+            ref other => other.clone(),
+        };
+        Register { content, key: self.key.clone(), refusals: self.refusals.clone(), ..*self }
+    }
+
     /// At least the length of the encoding.
     pub fn estimate_bytes(&self) -> usize {
         let object = self.find_proposal().map_or(0, |(object, _)| object.len());

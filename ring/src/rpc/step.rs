@@ -14,6 +14,8 @@ const TAG_VOTE: u8 = 2;
 const TAG_CHOICE: u8 = 3;
 const TAG_RELEASE: u8 = 4;
 const TAG_PROPOSE: u8 = 5;
+/// Another step follows it.
+const TAG_SHORT: u8 = 6;
 
 /// The bits of a promise's flags, which are left out if they are 0.
 const FLAG_TIME_UNSTEADY: u8 = 1;
@@ -37,6 +39,29 @@ pub enum Step<'a> {
     },
     /// Prepare and accept in one: the replica stores the register if the premise holds for it.
     Propose { register: RegisterRef<'a>, premise: Premise },
+    /// A replica that cannot expand it refuses with `MissingBase`, and gets the whole step next.
+    Short(ShortStep<'a>),
+}
+
+/// A step that has, in place of its object, the difference from the replica's copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShortStep<'a>(&'a [u8]);
+
+impl<'a> ShortStep<'a> {
+    /// Begins a short step. The caller appends the step that has the difference.
+    pub fn write_start(into: &mut Vec<u8>) {
+        into.push(TAG_SHORT);
+    }
+
+    fn decode(bytes: &'a [u8]) -> Option<Self> {
+        (*bytes.first()? != TAG_SHORT).then_some(())?;
+        Step::decode(bytes)?.find_object().map(|_| ShortStep(bytes))
+    }
+
+    /// The step with the difference in it.
+    pub fn inner(self) -> Step<'a> {
+        Step::decode(self.0).unwrap_or_else(|| unreachable!("`decode` has found a step"))
+    }
 }
 
 /// What a [`Step::Store`] says about its round.
@@ -87,16 +112,16 @@ impl Premise {
     }
 }
 
-/// Appends the [`Step::Store`] that commits the proposal of a register.
+/// Appends the [`Step::Store`] that commits a register with this object.
 pub fn write_commit(
-    register: RegisterRef<'_>,
+    (register, object): (RegisterRef<'_>, &[u8]),
     base: Option<Base>,
     role: StoreRole,
     into: &mut Vec<u8>,
 ) {
     into.push(role.to_tag());
     register.write_committed(into);
-    write_change(register.find_proposal(), base, into);
+    write_change(Some(object), base, into);
 }
 
 fn write_change(object: Option<&[u8]>, base: Option<Base>, into: &mut Vec<u8>) {
@@ -144,7 +169,17 @@ impl<'a> Step<'a> {
                 object: Some(read_string(reader)?).filter(|object| !object.is_empty()),
                 base: reader.u64().map(|head| Base { head, sum: reader.u64() }),
             }),
+            TAG_SHORT => ShortStep::decode(reader.rest()).map(Step::Short),
             _ => None,
+        }
+    }
+
+    /// The object that the replica is to merge, or else to store in its register.
+    pub fn find_object(self) -> Option<&'a [u8]> {
+        match self {
+            Step::Store { register, object, .. } => object.or(register.find_proposal()),
+            Step::Propose { register, .. } => register.find_proposal(),
+            Step::Prepare { .. } | Step::Short(_) => None,
         }
     }
 
@@ -152,6 +187,7 @@ impl<'a> Step<'a> {
         match self {
             Step::Prepare { ballot, .. } => ballot,
             Step::Store { register, .. } | Step::Propose { register, .. } => register.ballot,
+            Step::Short(short) => short.inner().ballot(),
         }
     }
 
@@ -159,6 +195,7 @@ impl<'a> Step<'a> {
         match self {
             Step::Prepare { key, .. } => key,
             Step::Store { register, .. } | Step::Propose { register, .. } => register.key,
+            Step::Short(short) => short.inner().key(),
         }
     }
 
@@ -168,6 +205,7 @@ impl<'a> Step<'a> {
             Step::Store { register, .. } if register.find_proposal().is_some() => "accept",
             Step::Store { .. } => "commit",
             Step::Propose { .. } => "propose",
+            Step::Short(short) => short.inner().name(),
         }
     }
 }
@@ -203,6 +241,11 @@ impl EncodedStep {
         EncodedStep(Arc::new(bytes))
     }
 
+    /// For a step whose object is a difference.
+    pub fn to_short(&self) -> Self {
+        Step::Short(ShortStep(&self.0)).into()
+    }
+
     /// `None` unless the bytes are a step.
     pub fn copy_from(bytes: &[u8]) -> Option<Self> {
         Step::decode(bytes).map(|_| EncodedStep(Arc::new(bytes.to_vec())))
@@ -233,6 +276,7 @@ impl From<Step<'_>> for EncodedStep {
                 premise.write_step(&register.to_register(), &mut bytes);
                 EncodedStep(Arc::new(bytes))
             }
+            Step::Short(ShortStep(inner)) => EncodedStep(Arc::new([&[TAG_SHORT], inner].concat())),
         }
     }
 }

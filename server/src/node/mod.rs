@@ -18,6 +18,7 @@ mod cluster;
 mod control;
 mod core;
 mod counters;
+mod differences;
 mod env;
 mod keyspaces;
 mod live_settings;

@@ -405,5 +405,9 @@ crate::named_enum! {
         OneHoldChooses = "one-hold-chooses",
         /// A direct round whose proposal may be held starts again as a first attempt.
         DirectAttemptForgotten = "direct-attempt-forgotten",
+        /// A copy changes while a register has only the difference from it.
+        ShortProposalLosesBase = "short-proposal-loses-base",
+        /// A restart does not find the expired value from which a register has only the difference.
+        ExpiredBaseLost = "expired-base-lost",
     }
 }

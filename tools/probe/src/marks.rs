@@ -87,6 +87,10 @@ crate::named_enum! {
         BaseMatches = "base-matches",
         /// A summary shows that a copy on disk is the base of a record.
         ColdBaseMatches = "cold-base-matches",
+        /// A replica expands the difference in the step of a round.
+        StepExpanded = "step-expanded",
+        /// A register that had only a difference gets its whole object.
+        ShortProposalStoredWhole = "short-proposal-stored-whole",
         /// A promise confirms the proposer's copy by the summary of one on disk.
         ColdPromiseConfirms = "cold-promise-confirms",
         /// A summary shows that a copy on disk equals that of a read's coordinator.

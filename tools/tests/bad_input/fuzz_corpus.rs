@@ -28,7 +28,7 @@ fn read_corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
 /// The pinned messages between nodes, so that a new one is fuzzed from its first day.
 fn list_fixed_bytes(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let prefixes: &[&str] = match target {
-        "peer_call" => &["call.", "call_reply.", "peer."],
+        "peer_call" => &["batch.", "call.", "call_reply.", "peer."],
         "peer_notice" => &["topology."],
         _ => return Vec::new(),
     };

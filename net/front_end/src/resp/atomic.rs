@@ -7,7 +7,7 @@ use coronet_ring::Expiry;
 use coronet_ring::consensus::{
     Action, Batch, BatchStep, Condition, ConditionalWrite, Draft, StepError,
 };
-use coronet_ring::data_types::{MutationError, Outline};
+use coronet_ring::data_types::{Mutation, MutationError, Outline, Selection};
 use coronet_wire::codec::{
     ConditionalReply, DecodeError, GetReply, PutBody, PutReply, ReplySibling,
 };
@@ -23,6 +23,9 @@ use super::reply::Encoder;
 use super::requests::Requests;
 use super::task::{MAX_COLLECTED_BYTES, find_newest_sibling, write_expiry};
 use super::watch::WatchedKey;
+
+/// A transaction that names more members or fields gets the whole value.
+const MAX_SELECTION_BYTES: usize = 4 << 10;
 
 /// What a write returns to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +54,7 @@ impl AtomicWrite {
         write.returns_previous = reply == WriteReply::OldValue;
         write.needs_string =
             write.returns_previous || matches!(write.condition, Condition::Equal(_));
+        write.omits_found = !write.needs_string;
         AtomicWrite { encoded: write.encode(), expiry, reply }
     }
 
@@ -214,8 +218,23 @@ impl BatchTask {
             AtomicStep::Write(write) => write.to_step_at(self.now),
             _ => None,
         });
-        let batch = Batch::new(self.now, writes.collect());
+        let selection = &self.encode_selection();
+        let batch = Batch { selection, ..Batch::new(self.now, writes.collect()) };
         (!batch.steps.is_empty() || self.watched.is_some()).then(|| batch.encode())
+    }
+
+    /// The part of a set or map that is enough for all steps; empty for all of it.
+    fn encode_selection(&self) -> Vec<u8> {
+        let mut names = Vec::new();
+        for selection in self.steps.iter().filter_map(AtomicStep::encode_selection) {
+            if selection.is_empty() || names.len() + selection.len() > MAX_SELECTION_BYTES {
+                return Vec::new();
+            }
+            if matches!(Selection::decode(&selection), Some(Selection::Names { .. })) {
+                names.extend(selection);
+            }
+        }
+        if names.is_empty() { Selection::encode_outline(Outline::NO_BYTES).to_vec() } else { names }
     }
 
     pub(super) fn send_request(&self, id: u64, key: &[u8], requests: &mut Requests<'_>) {
@@ -299,6 +318,24 @@ impl BatchTask {
 }
 
 impl AtomicStep {
+    /// The members or fields on which the step depends; empty for all. `None` if it depends only on
+    /// the type of a set or map.
+    pub(super) fn encode_selection(&self) -> Option<Vec<u8>> {
+        match self {
+            AtomicStep::Write(write) => {
+                // The only condition on a field belongs to a mutation of that field.
+                let Action::Mutate(bytes) = write.to_step()?.write.action else { return None };
+                Some(Selection::encode_targets(&Mutation::decode(bytes).ok()?))
+            }
+            AtomicStep::Query(query) => Some(query.encode_names()),
+            AtomicStep::Read(ReadReply::Size(_)) => Some(Vec::new()),
+            AtomicStep::Read(_)
+            | AtomicStep::Values(_)
+            | AtomicStep::Count(_)
+            | AtomicStep::Known(_) => None,
+        }
+    }
+
     /// `now`: milliseconds since the Unix epoch. Without room, the reply has no values.
     pub(super) fn run(
         &self,

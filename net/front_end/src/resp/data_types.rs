@@ -133,16 +133,23 @@ impl Query {
     /// Empty if the reply depends on the whole value.
     pub(super) fn encode_selection(&self) -> Vec<u8> {
         match self {
+            Self::Set(SetQuery::Count) | Self::Hash(HashQuery::Count) => {
+                Selection::encode_outline(Outline::NO_BYTES).to_vec()
+            }
+            Self::Set(SetQuery::Sample(sample)) => sample.encode_selection(0),
+            Self::Set(_) | Self::Hash(_) => self.encode_names(),
+        }
+    }
+
+    /// The selection of the members or fields that the query names; empty if it depends on others.
+    pub(super) fn encode_names(&self) -> Vec<u8> {
+        match self {
             Self::Set(SetQuery::Contains(name)) => Selection::encode(DataType::Set, [name]),
             Self::Set(SetQuery::ContainsEach(names)) => Selection::encode(DataType::Set, names),
             Self::Hash(
                 HashQuery::Contains(name) | HashQuery::Field(name) | HashQuery::Length(name),
             ) => Selection::encode(DataType::Map, [name]),
             Self::Hash(HashQuery::EachField(names)) => Selection::encode(DataType::Map, names),
-            Self::Set(SetQuery::Count) | Self::Hash(HashQuery::Count) => {
-                Selection::encode_outline(Outline::NO_BYTES).to_vec()
-            }
-            Self::Set(SetQuery::Sample(sample)) => sample.encode_selection(0),
             Self::Set(_) | Self::Hash(_) => Vec::new(),
         }
     }

@@ -284,13 +284,17 @@ fn messages_of_rounds_have_fixed_bytes() {
     let proposal = EncodedStep::copy_from(&bytes).unwrap();
     let register = held.encode();
     assert_eq!(proposal.decode(), Step::Propose { register: register.decode(), premise });
+    let short = proposal.to_short();
+    assert!(matches!(short.decode(), Step::Short(it) if it.inner() == proposal.decode()));
+    assert_eq!(EncodedStep::copy_from(short.to_short().as_bytes()), None);
+    pin_call("propose.short", Store, Call::Step(short));
     pin_call("propose", Store, Call::Step(proposal));
     for (name, role) in [("store.choice", StoreRole::Choice), ("store.release", StoreRole::Release)]
     {
         let commit =
             EncodedStep::store(&build_register(Content::Committed), Some(b"object"), None, role);
         let mut bytes = Vec::new();
-        write_commit(register.decode(), None, role, &mut bytes);
+        write_commit((register.decode(), b"object"), None, role, &mut bytes);
         assert_eq!(bytes, commit.as_bytes());
         pin_call(name, Store, Call::Step(commit));
     }
@@ -397,6 +401,8 @@ fn other_messages_have_fixed_bytes() {
     let mut step = BatchStep::new(delete, Some(Expiry(9)));
     step.is_relative = true;
     let batch = Batch::new(7, vec![step]);
+    let selective = Batch { selection: b"part", ..Batch::new(7, Vec::new()) };
+    assert_eq!(Batch::decode(&pin_bytes("batch.selection", &selective.encode())), Some(selective));
     assert_eq!(Batch::decode(&pin_bytes("batch.relative", &batch.encode())), Some(batch));
     let value = RecordValue { is_typed: true, expiry: Some(Expiry(9)), bytes: b"v" };
     let record = RecordValue::encode_all(&[value]);

@@ -198,21 +198,18 @@ pub fn remember_tokens(
     {
         return Ok(());
     }
-    let siblings: Vec<_> = decoded.siblings().collect();
-    let mut superseded = decoded.superseded();
-    superseded.outlast(until);
-    for &(token, hlc) in writes {
-        if let Some(repetition) = repetition {
-            repetition.pin_token(&mut superseded, (token, hlc), now);
-        } else if let Some(any) = siblings.first().filter(|_| !is_carried(token)) {
-            let write =
-                SiblingRef { token: Some(token), hlc, repeated: false, expiry: until, ..*any };
-            superseded.add(&write, false);
+    Ok(object::edit_superseded(object, |siblings, superseded| {
+        superseded.outlast(until);
+        for &(token, hlc) in writes {
+            let is_carried = siblings.iter().any(|sibling| sibling.token == Some(token));
+            if let Some(repetition) = repetition {
+                repetition.pin_token(superseded, (token, hlc), now);
+            } else if let Some(any) = siblings.first().filter(|_| !is_carried) {
+                let write =
+                    SiblingRef { token: Some(token), hlc, repeated: false, expiry: until, ..*any };
+                superseded.add(&write, false);
+            }
+            superseded.prune_tokens(siblings);
         }
-        superseded.prune_tokens(&siblings);
-    }
-    let mut bytes = Vec::new();
-    object::encode(&decoded.context(), &siblings, &superseded, &mut bytes)?;
-    *object = bytes;
-    Ok(())
+    })?)
 }

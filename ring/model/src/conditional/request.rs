@@ -5,6 +5,7 @@ use crate::bytes::Reader;
 const OPTION_RETURNS_PREVIOUS: u8 = 1;
 const OPTION_KEEPS_EXPIRY: u8 = 2;
 const OPTION_NEEDS_STRING: u8 = 4;
+const OPTION_OMITS_FOUND: u8 = 8;
 
 /// A key that was deleted, has expired or was never written is *absent*. Only `Always`, `Absent`
 /// and `FieldAbsent` hold for it.
@@ -59,12 +60,21 @@ pub struct ConditionalWrite<'a> {
     pub keeps_expiry: bool,
     /// The condition also fails if the key holds a set or a map.
     pub needs_string: bool,
+    /// If the condition fails, the reply lacks the values that the key has.
+    pub omits_found: bool,
 }
 
 impl<'a> ConditionalWrite<'a> {
     pub fn new(condition: Condition<'a>, action: Action<'a>) -> Self {
-        let [returns_previous, keeps_expiry, needs_string] = [false; 3];
-        ConditionalWrite { condition, action, returns_previous, keeps_expiry, needs_string }
+        let [returns_previous, keeps_expiry, needs_string, omits_found] = [false; 4];
+        ConditionalWrite {
+            condition,
+            action,
+            returns_previous,
+            keeps_expiry,
+            needs_string,
+            omits_found,
+        }
     }
 
     /// The operand of the action.
@@ -127,7 +137,8 @@ impl<'a> ConditionalWrite<'a> {
         };
         let options = (u8::from(self.returns_previous) * OPTION_RETURNS_PREVIOUS)
             | (u8::from(self.keeps_expiry) * OPTION_KEEPS_EXPIRY)
-            | (u8::from(self.needs_string) * OPTION_NEEDS_STRING);
+            | (u8::from(self.needs_string) * OPTION_NEEDS_STRING)
+            | (u8::from(self.omits_found) * OPTION_OMITS_FOUND);
         let len = (operand.len() as u32).to_le_bytes(); // a frame is below 4 GiB
         [&[condition, action, options][..], &len, operand, self.value()].concat()
     }
@@ -160,13 +171,17 @@ impl<'a> ConditionalWrite<'a> {
             (7, call) => Action::Script(call),
             _ => return None,
         };
-        let known = OPTION_RETURNS_PREVIOUS | OPTION_KEEPS_EXPIRY | OPTION_NEEDS_STRING;
+        let known = OPTION_RETURNS_PREVIOUS
+            | OPTION_KEEPS_EXPIRY
+            | OPTION_NEEDS_STRING
+            | OPTION_OMITS_FOUND;
         (options & !known == 0).then_some(ConditionalWrite {
             condition,
             action,
             returns_previous: options & OPTION_RETURNS_PREVIOUS != 0,
             keeps_expiry: options & OPTION_KEEPS_EXPIRY != 0,
             needs_string: options & OPTION_NEEDS_STRING != 0,
+            omits_found: options & OPTION_OMITS_FOUND != 0,
         })
     }
 }

@@ -18,6 +18,8 @@ use super::{ConsensusRequest, CoreMessage, PendingReply};
 
 /// Larger objects take the general path: their cost is in their bytes.
 pub const MAX_RECORD_BYTES: usize = 16 << 10;
+/// A direct round changes an object up to this size, if its proposal fits a record.
+pub const MAX_DIRECT_BYTES: usize = 1 << 20;
 
 /// Byte strings, one after the other.
 #[derive(Debug, Default)]
@@ -144,6 +146,8 @@ pub struct DirectRound {
     /// 0 if the key does not change.
     pub ballot: Ballot,
     pub step: DirectStep,
+    /// The proposed object, if the step is short.
+    pub whole: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -178,13 +182,17 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// The register that a direct round proposes.
+    /// The register that a direct round proposes, as it is sent.
     pub fn find_proposal(&self) -> Option<RegisterRef<'_>> {
         let DirectStep::Propose { proposal, .. } = self.round().step else { return None };
-        let Step::Propose { register, .. } = Step::decode(self.bytes(proposal))? else {
-            return None;
-        };
-        Some(register)
+        let step = Step::decode(self.bytes(proposal))?;
+        let step = if let Step::Short(short) = step { short.inner() } else { step };
+        if let Step::Propose { register, .. } = step { Some(register) } else { None }
+    }
+
+    /// The whole object that a direct round proposes.
+    pub fn find_object(&self) -> Option<&[u8]> {
+        self.round().whole.as_deref().or_else(|| self.find_proposal()?.find_proposal())
     }
 
     pub fn round(&self) -> &DirectRound {

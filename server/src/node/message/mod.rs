@@ -18,7 +18,7 @@ pub use address::{
 };
 pub use batch::{
     Arena, BatchedAnswer, ControlBatch, DataBatch, DirectRound, DirectStep, FastGet, FastOperation,
-    FastPut, FastRequest, InboundRecord, MAX_RECORD_BYTES, RoundNews, Ticket,
+    FastPut, FastRequest, InboundRecord, MAX_DIRECT_BYTES, MAX_RECORD_BYTES, RoundNews, Ticket,
 };
 pub use commands::{
     AdminCommand, AdminResult, ClusterCommand, CoreDone, KeyspaceCommand, RepairCommand,

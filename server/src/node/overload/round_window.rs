@@ -1,6 +1,6 @@
 //! Bounds the stored values that the running rounds of a control core move.
 //!
-//! Each step of a round carries the whole value, however short its request is. A round counts with
+//! Each step of a round may carry the whole value, however short its request is. A round counts with
 //! the mean of the recent ones until its first promise, or the only replica, shows the size.
 //!
 //! The window begins small and grows only while rounds are quick. Forwarded requests and their

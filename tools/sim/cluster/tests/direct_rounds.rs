@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::{Op, Quorum, RequestHeader, Status};
+use coronet_net::codec::{KeyListBuf, PutBody, Request};
+use coronet_net::{Mutation, Op, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::{Expiry, KeyspaceId};
 use coronet_sim::Latency;
@@ -41,7 +42,8 @@ fn acknowledge_without_release(script: &mut Script, command: &str) {
         script.client_env().sleep(Duration::from_millis(10)).await;
         script.world.peer_network.cut(0, 1);
     };
-    assert_eq!(script.block_on(join(script.exchange_redis(0, command), cut)).0, "+OK\r\n");
+    let reply = script.block_on(join(script.exchange_redis(0, command), cut)).0;
+    assert!(["+OK\r\n", ":1\r\n"].contains(&&*reply), "{reply}");
     script.cut_off(0);
 }
 
@@ -130,6 +132,65 @@ fn held_record_outlasts_the_disk_of_the_replica_that_has_chosen_it() {
     script.world.start_process(0);
     script.heal();
     assert_eq!(script.read_all(b"key").1, [b"new"]);
+}
+
+fn store_large_hash(script: &mut Script) {
+    script.redis(0, &format!("HSET key large {}", "x".repeat(5000)));
+    script.settle();
+}
+
+/// Returns the reply of a majority without host 0, after a power failure of this length.
+fn ask_after_outage(script: &mut Script, outage: Duration, command: &str) -> String {
+    (0..3).for_each(|host| script.world.stop_process(host, true));
+    script.world.sim.run_for(outage);
+    (1..3).for_each(|host| script.world.start_process(host));
+    script.set_delay(1000);
+    script.world.run_for(START_TIME * 3);
+    script.try_redis(2, command)
+}
+
+#[test]
+fn held_difference_outlasts_a_change_of_its_base() {
+    check_trap(Bug::ShortProposalLosesBase, |script| {
+        store_large_hash(script);
+        acknowledge_without_release(script, "HSET key field new");
+        script.cut_off(1);
+        let header = RequestHeader { w: Quorum(1), ..RequestHeader::new(Op::Mutate, 0) };
+        let value = &Mutation::remove_fields(["large"]).encode();
+        script.expect_ok(
+            1,
+            &Request::Mutate(PutBody { key: b"key", context: &[], value }),
+            &header,
+        );
+        ask_after_outage(script, START_TIME, "HGETALL key") == "*2\r\n$5\r\nfield\r\n$3\r\nnew\r\n"
+    });
+}
+
+#[test]
+fn held_extension_outlasts_the_expiry_of_its_base() {
+    check_trap(Bug::ExpiredBaseLost, |script| {
+        store_large_hash(script);
+        script.redis(0, "EXPIRE key 100");
+        script.settle();
+        acknowledge_without_release(script, "EXPIRE key 100000");
+        ask_after_outage(script, Duration::from_secs(5000), "HSTRLEN key large") == ":5000\r\n"
+    });
+}
+
+#[test]
+fn keys_of_a_multi_get_are_confirmed_in_batches() {
+    let script = &mut start_with_registers(None);
+    let mut keys = KeyListBuf::new();
+    assert!((0..50).all(|key| keys.push(format!("first/{key}").as_bytes())));
+    for linearizable in ["no", "yes"] {
+        script.alter_default_keyspace(&[("linearizable", linearizable)]);
+        let before = script.sum_counter("cluster.fast_requests");
+        let header = RequestHeader { r: Quorum::MAJORITY, ..RequestHeader::new(Op::MultiGet, 0) };
+        let body = script.expect_ok(0, &Request::MultiGet(keys.as_list()), &header);
+        assert_eq!(body.windows(5).filter(|it| it == b"value").count(), 40);
+        assert_eq!(script.sum_counter("cluster.fast_requests") - before, 50);
+    }
+    assert_eq!(script.sum_counter("cluster.promoted_requests"), 0);
 }
 
 #[test]

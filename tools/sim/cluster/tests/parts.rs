@@ -1,6 +1,7 @@
 //! Redis commands that touch a part of a large value, on three nodes (decision 0081).
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use coronet_lsm::inspect::{WalContent, check_segment_contents};
 
@@ -51,6 +52,108 @@ fn presence_type_length_and_range_are_answered_without_a_transfer_of_the_value()
             assert!(sent < VALUE_BYTES as u64, "{sent} bytes among {hosts} nodes");
         }
     }
+}
+
+/// What all nodes send to each other, and what they log, while the command runs.
+fn measure(script: &mut Script, host: usize, (command, answer): (&str, &str)) -> [u64; 2] {
+    let read =
+        |it: &Script| [it.world.peer_network.sent_bytes(), it.sum_counter("engine.wal_bytes")];
+    let before = read(script);
+    assert_eq!(script.redis(host, command), answer, "{command}");
+    script.world.run_for(Duration::from_millis(100));
+    let after = read(script);
+    [after[0] - before[0], after[1] - before[1]]
+}
+
+/// With two replicas each write takes a proposer.
+#[test]
+fn ordered_change_of_a_part_neither_sends_nor_logs_the_rest() {
+    for setting in ["N=3", "N=2"] {
+        let script = &mut start(setting, None);
+        store_large_values(script);
+        for host in 0..3 {
+            let (seconds, length) = (9000 * (host + 1), (VALUE_BYTES + host + 1).to_string());
+            let call = "return(redis.call('HINCRBY',KEYS[1],ARGV[1],5)+redis.call('HEXISTS',KEYS[1],'no'))";
+            for (command, answer) in [
+                (format!("HSET hash new{host} v"), "1"),
+                (format!("HSETNX hash new{host} v"), "0"),
+                (format!("SADD set new{host}"), "1"),
+                (format!("SREM set new{host}"), "1"),
+                (format!("EXPIRE hash {seconds}"), "1"),
+                (format!("EXPIRE string {seconds}"), "1"),
+                ("SET string other NX".to_owned(), "$-1"),
+                ("APPEND string x".to_owned(), &length),
+                (
+                    format!(
+                        "MULTI\nHSET hash f 1\nEXPIRE hash {seconds}\nHGET hash new{host}\nEXEC"
+                    ),
+                    "v",
+                ),
+                (format!("EVAL {call} 1 hash count{host}"), "5"),
+            ] {
+                let [sent, logged] = measure(script, host, (&command, answer));
+                // A proposer expects large copies once it has met one.
+                let sent =
+                    if host == 0 && (setting == "N=2" || command.starts_with("EXPIRE string")) {
+                        0
+                    } else {
+                        sent
+                    };
+                let limit = VALUE_BYTES as u64 * 2 / 3;
+                assert!(sent.max(logged) < limit, "{setting}, {command}: {sent}, {logged}");
+            }
+        }
+        script.while_stopped(&[0, 1, 2], |_| ());
+        assert_eq!(["HLEN hash", "SCARD set"].map(|it| script.redis(0, it)), ["107", "100"]);
+    }
+}
+
+#[test]
+fn replica_without_the_base_gets_the_whole_object_with_the_next_write() {
+    let script = &mut start("N=3", None);
+    store_large_values(script);
+    script.world.peer_network.cut(0, 2);
+    script.redis(0, "SADD set missed");
+    script.world.peer_network.reset_between(0, 2);
+    script.set_delay(200);
+    let refused = script.read_counter(2, "node.deltas_refused");
+    for number in 0..200 {
+        script.redis(0, &format!("SADD set {number}"));
+        script.world.run_for(Duration::from_millis(5));
+    }
+    assert_eq!(script.read_counter(2, "node.deltas_refused") - refused, 1);
+    let [own, other] =
+        [0, 2].map(|host| script.read_values(host, b"set", coronet_net::Quorum(1)).1);
+    assert!(own == other);
+}
+
+#[test]
+fn transaction_and_script_that_remove_the_last_named_members_leave_the_others() {
+    let script = &mut start("N=3", None);
+    store_large_values(script);
+    let [first, second] = [0, 1].map(|number| format!("{number:01000}"));
+    assert_eq!(script.redis(1, &format!("MULTI\nSREM set {first}\nEXISTS set\nEXEC")), "1");
+    let lua = "redis.call('HDEL',KEYS[1],ARGV[1]);redis.call('HDEL',KEYS[1],ARGV[2]);return(redis.call('HLEN',KEYS[1]))";
+    assert_eq!(script.redis(2, &format!("EVAL {lua} 1 hash {first} {second}")), "98");
+    assert_eq!(script.redis(0, &format!("MULTI\nSREM set {second}\nSCARD set\nEXEC")), "98");
+    assert_eq!(script.redis(0, "HLEN hash"), "98");
+}
+
+#[test]
+fn deletions_of_flushdb_are_direct_rounds() {
+    let script = &mut start("N=3", None);
+    for page in 0..4 {
+        let pairs = Vec::from_iter((0..250).map(|number| format!("{page}/{number} v")));
+        script.redis(0, &format!("MSET {}", pairs.join(" ")));
+    }
+    script.settle();
+    let count = |it: &Script| {
+        it.sum_counter("cluster.fast_requests") - it.sum_counter("cluster.promoted_requests")
+    };
+    let before = count(script);
+    script.redis(1, "FLUSHDB");
+    assert!(count(script) - before >= 900, "{}", count(script) - before);
+    assert_eq!(script.redis(2, "DBSIZE"), "0");
 }
 
 #[test]

@@ -69,11 +69,16 @@ impl ScriptHost {
             (name, _) if COMMANDS.iter().all(|spec| spec.name != name) => return Err(refuse()),
             _ => match decode_command(args, self.now / 1000) {
                 Ok(mut command) => {
-                    self.check_command(&command, args)?;
+                    self.check_command(&command)?;
                     command.set_seed(|| self.seed);
                     match command {
                         Command::Rewrite { rewrite, .. } => self.run_rewrite(rewrite, encoder)?,
-                        _ => self.run_step(&to_atomic_step(command).ok_or_else(refuse)?, encoder),
+                        _ => {
+                            let step = to_atomic_step(command).ok_or_else(refuse)?;
+                            self.load(|| step.encode_selection())?;
+                            self.check_reply(args)?;
+                            self.run_step(&step, encoder);
+                        }
                     }
                 }
                 Err(_) if find_name(args).is_err() => encoder.write_error(COUNT_ERROR),
@@ -87,13 +92,21 @@ impl ScriptHost {
         }
     }
 
-    fn check_command(&self, command: &Command<'_>, args: Arguments<'_>) -> Result<(), String> {
+    fn load(&mut self, select: impl FnOnce() -> Option<Vec<u8>>) -> Result<(), String> {
+        let Some(selection) = self.draft.is_partial().then(select).flatten() else { return Ok(()) };
+        self.draft.load(&selection).map_err(|error| error.to_string())
+    }
+
+    fn check_command(&self, command: &Command<'_>) -> Result<(), String> {
         let mut has_other_key = false;
         command.for_each_key(|key| has_other_key |= Some(key) != self.key.as_deref());
         if has_other_key {
             return Err(SECOND_KEY_REASON.to_owned());
         }
-        self.check_size(command.measure_largest_value())?;
+        self.check_size(command.measure_largest_value())
+    }
+
+    fn check_reply(&self, args: Arguments<'_>) -> Result<(), String> {
         // These two can repeat a large value for each argument.
         let bytes = match self.draft.value() {
             Some(TypedValue::Register(value)) if args.is_command("MGET") => {
@@ -123,6 +136,7 @@ impl ScriptHost {
         rewrite: Rewrite<'_>,
         encoder: &mut Encoder<'_>,
     ) -> Result<(), String> {
+        self.load(|| matches!(rewrite, Rewrite::Pop { .. }).then(Vec::new))?;
         let Some(write) = rewrite.plan(&self.draft, self.seed, encoder) else { return Ok(()) };
         self.check_size(write.measure_values())?;
         let mut result = Vec::new();

@@ -33,26 +33,31 @@ const KIND_CANCELED: u8 = 4;
 const KIND_SHARE: u8 = 5;
 
 pub(super) fn encode_state(state: &TypedState<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    write_state(state, &mut bytes);
+    bytes
+}
+
+pub(super) fn write_state(state: &TypedState<'_>, into: &mut Vec<u8>) {
     // Enough for a counter, whose entries are shorter than its receipts.
-    let decoded_bytes = (2 * state.receipts.by_dot.len() + 4) * RECEIPT_BYTES;
+    let decoded_bytes = (2 * state.receipts.by_dot.len() + 8) * RECEIPT_BYTES;
     let omitted_bytes: usize = state.omitted.runs.iter().map(|(_, run)| run.len()).sum();
     // Growing would copy the omitted entries once more.
-    let mut bytes = Vec::with_capacity(decoded_bytes + omitted_bytes + omitted_bytes / 8);
-    bytes.push(VERSION);
-    write_vector(&state.seen, &mut bytes);
-    write_entries(state, &mut bytes);
-    write_removals(state, &mut bytes);
-    write_list(state.receipts.by_dot.iter(), &mut bytes, |(dot, receipt), into| {
+    into.reserve(decoded_bytes + omitted_bytes + omitted_bytes / 8);
+    into.push(VERSION);
+    write_vector(&state.seen, into);
+    write_entries(state, into);
+    write_removals(state, into);
+    write_list(state.receipts.by_dot.iter(), into, |(dot, receipt), into| {
         dot.write(into);
         write_receipt(receipt, into);
     });
-    write_u64(state.receipts.evicted_until, &mut bytes);
-    write_u64(state.receipts.retries_evicted_until, &mut bytes);
-    write_list(state.expiry.iter(), &mut bytes, |chosen, into| {
+    write_u64(state.receipts.evicted_until, into);
+    write_u64(state.receipts.retries_evicted_until, into);
+    write_list(state.expiry.iter(), into, |chosen, into| {
         write_u64(chosen.chosen_at.0, into);
         write_u64(chosen.expiry.0, into);
     });
-    bytes
 }
 
 fn write_entries(state: &TypedState<'_>, into: &mut Vec<u8>) {
@@ -117,16 +122,45 @@ pub(super) fn visit_state<'a>(
     state: &'a [u8],
     mut visit: impl FnMut(usize, Entry<'a>),
 ) -> Option<(TypedState<'a>, Range<usize>)> {
+    walk_state(state, |count, start| {
+        let mut entries = Reader::new(&state[start..]);
+        for _ in 0..count {
+            visit(state.len() - entries.len(), read_entry(&mut entries)?);
+        }
+        Some(state.len() - entries.len())
+    })
+}
+
+/// `walk` gets the number of entries and the offset of the first. It returns where the last ends.
+#[inline]
+pub(super) fn walk_state(
+    state: &[u8],
+    walk: impl FnOnce(u32, usize) -> Option<usize>,
+) -> Option<(TypedState<'_>, Range<usize>)> {
     let mut reader = Reader::new(state.strip_prefix(&[VERSION])?);
     let seen = read_list(&mut reader, Dot::read)?;
-    let count = reader.u32()?;
-    // A reader of its own stays in registers.
-    let mut entries = Reader::new(reader.rest());
-    for _ in 0..count {
-        visit(state.len() - entries.len(), read_entry(&mut entries)?);
+    let (count, start) = (reader.u32()?, state.len() - reader.len());
+    let end = walk(count, start)?;
+    let rest = read_end(&mut Reader::new(state.get(end..)?), Dot::read)?;
+    Some((TypedState { seen, ..rest }, start..end))
+}
+
+/// The end of the entry at `offset`, and its [size](super::state::measure_entry). `None` unless that is a
+/// member or a register. The end may be beyond the state.
+#[inline(always)]
+pub(super) fn skip_entry(state: &[u8], offset: usize) -> Option<(usize, usize)> {
+    let read_len =
+        |at: usize| Some(u32::from_le_bytes(*state.get(at..at + 4)?.first_chunk()?) as usize);
+    let head_bytes = ENTRY_OVERHEAD_BYTES + read_len(offset)?;
+    let content = offset + head_bytes;
+    match *state.get(content - 1)? {
+        KIND_MEMBER => Some((content, head_bytes)),
+        KIND_REGISTER => {
+            let value_bytes = read_len(content + size_of::<u64>())?;
+            Some((content + size_of::<u64>() + 4 + value_bytes, head_bytes + value_bytes))
+        }
+        _ => None,
     }
-    let range = state.len() - reader.len()..state.len() - entries.len();
-    Some((TypedState { seen, ..read_end(&mut Reader::new(entries.rest()), Dot::read)? }, range))
 }
 
 /// Reads all that follows the entries.
@@ -192,7 +226,7 @@ fn skip_list(reader: &mut Reader<'_>, item_bytes: usize) -> Option<()> {
 }
 
 /// The number of entries in a state, and a reader at the first one.
-fn skip_to_entries(state: &[u8]) -> Option<(u32, Reader<'_>)> {
+pub(super) fn skip_to_entries(state: &[u8]) -> Option<(u32, Reader<'_>)> {
     let mut reader = Reader::new(state.strip_prefix(&[VERSION])?);
     skip_list(&mut reader, DOT_BYTES)?;
     Some((reader.u32()?, reader))

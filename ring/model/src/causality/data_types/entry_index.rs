@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use super::codec::{read_bytes, read_entry, visit_state};
-use super::state::{Entry, TypedState};
+use super::codec::{read_bytes, read_entry, skip_entry, walk_state};
+use super::state::{Entry, TypedState, measure_entry};
 use super::value::DataType;
 use crate::bytes::Reader;
 
@@ -16,32 +16,35 @@ pub(super) struct EntryIndex {
     /// The number of entries precedes these bytes.
     pub entries: Range<usize>,
     pub count: u32,
+    /// Their [`TypedState::measure_entries`].
+    pub size: usize,
     offsets: Box<[u32]>,
     /// The types with which the first and the last path begin; `None` without entries.
     types: Option<[u8; 2]>,
 }
 
 impl EntryIndex {
-    /// Passes each entry to `visit`. Also returns the state without its entries.
-    #[inline]
+    /// Passes each entry of a counter to `visit`. Also returns the state without its entries.
     pub fn build<'a>(
         state: &'a [u8],
-        mut visit: impl FnMut(Entry<'a>),
+        visit: &mut dyn FnMut(Entry<'a>),
     ) -> Option<(Self, TypedState<'a>)> {
-        let (mut offsets, mut count, mut last) = (Vec::new(), 0, 0);
-        let (rest, entries) = visit_state(state, |offset, entry| {
-            if count % ENTRIES_PER_OFFSET == 0 {
+        let (mut offsets, mut count, mut last, mut size) = (Vec::new(), 0, 0, 0);
+        let (rest, entries) = walk_state(state, |all, mut offset| {
+            count = all;
+            for first in (0..all).step_by(ENTRIES_PER_OFFSET as usize) {
                 offsets.push(offset as u32); // a value is below 4 GiB
+                let run = walk_run(state, offset, ENTRIES_PER_OFFSET.min(all - first), visit)?;
+                (last, offset, size) = (run.last, run.end, size + run.size);
             }
-            (count, last) = (count + 1, offset);
-            visit(entry);
+            Some(offset)
         })?;
         let read_type = |offset| read_path(state, offset)?.first().copied();
         let types = match count {
             0 => None,
             _ => Some([read_type(entries.start)?, read_type(last)?]),
         };
-        Some((EntryIndex { entries, count, offsets: offsets.into(), types }, rest))
+        Some((EntryIndex { entries, count, size, offsets: offsets.into(), types }, rest))
     }
 
     pub fn measure_offsets(&self) -> usize {
@@ -81,6 +84,42 @@ impl EntryIndex {
         let mut entries = std::iter::from_fn(|| read_entry(&mut reader));
         entries.nth((number % ENTRIES_PER_OFFSET) as usize).map(|(key, _)| key.path)
     }
+}
+
+/// Entries in a row.
+struct Run {
+    last: usize,
+    end: usize,
+    size: usize,
+}
+
+/// Decodes only counters, which takes two thirds of the time of decoding each entry.
+#[inline(never)]
+fn walk_run<'a>(
+    state: &'a [u8],
+    start: usize,
+    count: u32,
+    visit: &mut dyn FnMut(Entry<'a>),
+) -> Option<Run> {
+    let mut run = Run { last: start, end: start, size: 0 };
+    for _ in 0..count {
+        let (end, size) =
+            skip_entry(state, run.end).or_else(|| visit_counter(state, run.end, visit))?;
+        run = Run { last: run.end, end, size: run.size + size };
+    }
+    Some(run)
+}
+
+#[inline(never)]
+fn visit_counter<'a>(
+    state: &'a [u8],
+    offset: usize,
+    visit: &mut dyn FnMut(Entry<'a>),
+) -> Option<(usize, usize)> {
+    let mut reader = Reader::new(state.get(offset..)?);
+    let (key, content) = read_entry(&mut reader)?;
+    visit((key, content));
+    Some((state.len() - reader.len(), measure_entry(&key, &content)))
 }
 
 fn read_path(state: &[u8], offset: usize) -> Option<&[u8]> {

@@ -14,6 +14,7 @@ use super::entry_index::EntryIndex;
 use super::outline::Outline;
 use super::path::read_step;
 use super::selection::Selection;
+use super::splice::{encode_part, find_large_state};
 use super::state::Content;
 use super::value::DataType;
 use crate::causality::context::MAX_VECTOR_ENTRIES;
@@ -119,7 +120,7 @@ impl ExcerptCutter {
         let is_current =
             |known: &KnownState| known.stamp == stamp || seeded(Bug::EntryIndexOutdated);
         if !self.states.get(&slot).is_some_and(is_current) {
-            let (index, _) = EntryIndex::build(sibling.value, drop)?;
+            let (index, _) = EntryIndex::build(sibling.value, &mut drop)?;
             let known = KnownState { stamp, index, names: None };
             while self.bytes > self.max_bytes {
                 // Slots are hashes, so the next one is a random victim.
@@ -143,6 +144,15 @@ impl KnownState {
     fn measure_memory(&self) -> usize {
         2 * size_of::<((u64, Actor), Self)>() + self.index.measure_offsets()
     }
+}
+
+/// The excerpt whose value is that of [`read_part`](super::read_part). Unlike one for a read, it shows
+/// whether the set or map has further members. `None` if the reader needs the whole object.
+pub fn cut_part(object: &ObjectRef<'_>, selection: &Selection<'_>) -> Option<Vec<u8>> {
+    let only = find_large_state(object)
+        .filter(|_| object::count_actors(object.as_bytes()) <= MAX_VECTOR_ENTRIES)?;
+    let value = &encode_part(&only, selection.find_prefixes()?)?;
+    encode_excerpt(object, &[SiblingRef { value, ..only }])
 }
 
 fn encode_excerpt(object: &ObjectRef<'_>, siblings: &[SiblingRef<'_>]) -> Option<Vec<u8>> {

@@ -48,7 +48,7 @@ mod write;
 mod tests;
 
 pub use creation::plan_creation;
-pub use excerpt::ExcerptCutter;
+pub use excerpt::{ExcerptCutter, cut_part};
 pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 pub use numbers::add_later_increments;
 pub use outline::Outline;
@@ -96,16 +96,18 @@ pub fn read_part(
     now: u64,
     selection: &Selection<'_>,
 ) -> Result<Option<TypedValue>, ObjectError> {
-    let prefixes = match selection {
-        Selection::Names { prefixes, .. } => &prefixes[..],
-        Selection::Outline(_) => &[],
-        Selection::Sample { .. } => {
-            let sample = ExcerptCutter::new(0).cut(0, object.as_bytes(), selection);
-            return read_value(&sample.as_deref().map_or(Ok(*object), ObjectRef::decode)?, now);
-        }
+    let Some(prefixes) = selection.find_prefixes() else {
+        let sample = ExcerptCutter::new(0).cut(0, object.as_bytes(), selection);
+        return read_value(&sample.as_deref().map_or(Ok(*object), ObjectRef::decode)?, now);
     };
-    let state = TypedState::load_for(object, now, prefixes.iter().copied())?;
-    state.encode_value().as_deref().map(decode_value).transpose()
+    let load = || TypedState::load_for(object, now, prefixes.iter().copied());
+    let first = prefixes.is_empty().then(|| splice::encode_first_entry(object, now)).flatten();
+    debug_assert!(first.is_none() || load().ok().is_none_or(|state| state.has_value(&[])));
+    let encoded = match first {
+        Some(first) => Some(first),
+        None => load()?.encode_value(),
+    };
+    encoded.as_deref().map(decode_value).transpose()
 }
 
 /// The expiry that a client has set, if concurrent siblings may not have it yet.

@@ -3,6 +3,8 @@
 use std::ops::RangeInclusive;
 
 use super::codec::write_bytes;
+use super::mutation::{Mutation, MutationOp};
+use super::outline::Outline;
 use super::path::read_step;
 use super::value::DataType;
 use crate::bytes::Reader;
@@ -44,6 +46,32 @@ impl<'a> Selection<'a> {
 
     pub fn encode_sample(count: u32, seed: u64) -> Vec<u8> {
         [&[KIND_SAMPLE][..], &count.to_le_bytes(), &seed.to_le_bytes()].concat()
+    }
+
+    /// What the result of the mutation depends on.
+    pub fn encode_targets(mutation: &Mutation) -> Vec<u8> {
+        match (&mutation.path[..], &mutation.op) {
+            ([field, ..], _) => Self::encode(DataType::Map, [field]),
+            ([], MutationOp::Add(names) | MutationOp::Remove(names)) => {
+                Self::encode(DataType::Set, names)
+            }
+            ([], MutationOp::RemoveFields(names)) => Self::encode(DataType::Map, names),
+            ([], MutationOp::AssignFields(fields)) => {
+                Self::encode(DataType::Map, fields.iter().map(|(name, _)| name))
+            }
+            ([], MutationOp::Increment(_) | MutationOp::Assign(_) | MutationOp::Touch) => {
+                Self::encode_outline(Outline::NO_BYTES).to_vec()
+            }
+        }
+    }
+
+    /// Those of the named members or fields; `None` for a sample.
+    pub fn find_prefixes(&self) -> Option<&[&'a [u8]]> {
+        match self {
+            Self::Names { prefixes, .. } => Some(prefixes),
+            Self::Outline(_) => Some(&[]),
+            Self::Sample { .. } => None,
+        }
     }
 
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {

@@ -9,10 +9,10 @@
 //! Invariant: a write gives the same bytes as with all entries. A step that depends on more calls
 //! [`TypedState::decode_omitted`] first.
 
-use super::codec::read_entry;
+use super::codec::{encode_state, read_entry, skip_to_entries};
 use super::entry_index::EntryIndex;
 use super::path::read_step;
-use super::state::{Content, Entry, EntryKey, TypedState, measure_entry};
+use super::state::{Content, Entry, EntryKey, TypedState, encode_value};
 use super::value::DataType;
 use crate::bytes::Reader;
 use crate::{ObjectError, ObjectRef, SiblingRef};
@@ -47,10 +47,7 @@ impl<'a> TypedState<'a> {
         now: u64,
         paths: impl IntoIterator<Item = &'p [u8]>,
     ) -> Result<Self, ObjectError> {
-        let part = object
-            .find_only_sibling()
-            .filter(|only| only.typed && only.value.len() >= MIN_SPLICED_BYTES && can_splice())
-            .and_then(|only| Some((only, decode_part(&only, paths)?)));
+        let part = find_large_state(object).and_then(|it| Some((it, decode_part(&it, paths)?)));
         part.map_or_else(
             || Self::load(object, now),
             |it| Ok(Self::merge_all(object, vec![it], now)),
@@ -74,6 +71,28 @@ impl<'a> TypedState<'a> {
     }
 }
 
+/// The only sibling, if it is typed and worth a splice.
+pub(super) fn find_large_state<'a>(object: &ObjectRef<'a>) -> Option<SiblingRef<'a>> {
+    let only = object.find_only_sibling()?;
+    (only.typed && only.value.len() >= MIN_SPLICED_BYTES && can_splice()).then_some(only)
+}
+
+/// The encoded set or map with only its first entry, if that shows the value to be present. The only
+/// sibling of an object has the expiry of its state. `now`: milliseconds since the Unix epoch.
+pub(super) fn encode_first_entry(object: &ObjectRef<'_>, now: u64) -> Option<Vec<u8>> {
+    let only = find_large_state(object).filter(|it| !it.tombstone && !it.expiry.has_passed(now))?;
+    let (_, mut entries) = skip_to_entries(only.value).filter(|(count, _)| *count > 0)?;
+    let (key, content) = read_entry(&mut entries)?;
+    let is_element = matches!(read_step(key.path, 0)?.data_type, DataType::Set | DataType::Map);
+    (is_element && !content.is_counter()).then(|| encode_value(&[(key, content)]))?
+}
+
+/// The state without the entries that [`TypedState::load_for`] omits.
+pub(super) fn encode_part(sibling: &SiblingRef<'_>, prefixes: &[&[u8]]) -> Option<Vec<u8>> {
+    let state = decode_part(sibling, prefixes.iter().copied())?;
+    Some(encode_state(&TypedState { omitted: OmittedEntries::default(), ..state }))
+}
+
 /// `None` unless the state is that of a set or a map, and each path names a part of it.
 fn decode_part<'a, 'p>(
     sibling: &SiblingRef<'a>,
@@ -85,17 +104,14 @@ fn decode_part<'a, 'p>(
     };
     let mut prefixes: Vec<&[u8]> = paths.into_iter().map(to_prefix).collect::<Option<_>>()?;
     let bytes = sibling.value;
-    let (mut size, mut last_counter) = (0, None::<EntryKey<'_>>);
-    let (index, mut state) = EntryIndex::build(bytes, |(key, content)| {
-        size += measure_entry(&key, &content);
-        if content.is_counter() {
-            let is_alike =
-                |last: EntryKey<'_>| last.dot.actor == key.dot.actor && last.path == key.path;
-            if last_counter.replace(key).is_some_and(is_alike)
-                || !matches!(content, Content::Share { .. })
-            {
-                prefixes.push(key.path);
-            }
+    let mut last_counter = None::<EntryKey<'_>>;
+    let (index, mut state) = EntryIndex::build(bytes, &mut |(key, content)| {
+        let is_alike =
+            |last: EntryKey<'_>| last.dot.actor == key.dot.actor && last.path == key.path;
+        if last_counter.replace(key).is_some_and(is_alike)
+            || !matches!(content, Content::Share { .. })
+        {
+            prefixes.push(key.path);
         }
     })?;
     if !index.has_only(DataType::Set) && !index.has_only(DataType::Map) {
@@ -122,7 +138,7 @@ fn decode_part<'a, 'p>(
     state.omitted = OmittedEntries {
         runs: runs.collect(),
         count: index.count as usize - state.entries.len(),
-        size: size - state.measure_entries(),
+        size: index.size - state.measure_entries(),
         can_have_shares: last_counter.is_some(),
     };
     Some(state)

@@ -365,7 +365,7 @@ pub(super) fn sum_amounts<'a>(entries: impl Iterator<Item = Entry<'a>>) -> i128 
     entries.fold(0, |sum, (_, content)| sum.saturating_add(content.amount()))
 }
 
-fn encode_value(entries: &[Entry<'_>]) -> Option<Vec<u8>> {
+pub(super) fn encode_value(entries: &[Entry<'_>]) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(entries.len() * ENTRY_OVERHEAD_BYTES);
     write_value(entries, 0, MAX_PATH_FIELDS + 1, &mut bytes).map(|()| bytes)
 }

@@ -8,7 +8,7 @@ use coronet_probe::{Bug, seeded};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::codec::encode_state;
+use super::codec::write_state;
 use super::conversion::Conversion;
 use super::lifetime::Lifetime;
 use super::mutation::{MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
@@ -493,7 +493,7 @@ impl<'a> TypedWrite<'a> {
             // A twin would hide a sibling with a token, and with it the entries of other writes.
             token: self.change.token.filter(|_| tombstone && self.mutation.is_none()),
             expiry,
-            value: &encode_state(&self.state),
+            value: &[],
         };
         let mut siblings = SmallVec::<SiblingRef<'_>, 1>::inline([own]);
         let mut superseded = self.stored.superseded();
@@ -511,7 +511,12 @@ impl<'a> TypedWrite<'a> {
         let seen = self.change.context.filter(|_| self.mutation.is_none());
         superseded.ancestry.record_write(self.dot, seen, &self.stored, &siblings);
         superseded.prune_tokens(&siblings);
-        object::encode(&self.context, &siblings, &superseded, into)?;
+        object::encode_with(&self.context, &siblings, &superseded, into, |sibling, into| {
+            match sibling.dot == self.dot {
+                true => sibling.write_with(into, |into| write_state(&self.state, into)),
+                false => sibling.write(into),
+            }
+        })?;
         let context = match tombstone && siblings.len() == 1 {
             true => self.context.limit_dots(self.dot),
             false => self.change.context.cloned().unwrap_or_default().limit_dots(self.dot),

@@ -403,6 +403,18 @@ pub fn encode(
     superseded: &SupersededWrites,
     into: &mut Vec<u8>,
 ) -> Result<(), ObjectError> {
+    encode_with(context, siblings, superseded, into, |sibling, into| sibling.write(into))
+}
+
+/// [`encode`] for a caller that encodes a value in its place.
+#[inline(always)]
+pub(crate) fn encode_with(
+    context: &CausalContext,
+    siblings: &[SiblingRef<'_>],
+    superseded: &SupersededWrites,
+    into: &mut Vec<u8>,
+    write_sibling: impl Fn(&SiblingRef<'_>, &mut Vec<u8>),
+) -> Result<(), ObjectError> {
     debug_assert!(siblings.is_sorted_by_key(|sibling| sibling.dot));
     let value = siblings.iter().map(|sibling| sibling.value.len()).max().unwrap_or(0);
     let vector = context.vector().entries();
@@ -430,8 +442,26 @@ pub fn encode(
     let header = [VERSION.into(), siblings.len() as u16, vector.len() as u16, dots.len() as u16];
     into.extend_from_slice(header.map(u16::to_le_bytes).as_flattened());
     vector.iter().chain(dots).for_each(|entry| entry.write(into));
-    siblings.iter().for_each(|sibling| sibling.write(into));
+    siblings.iter().for_each(|sibling| write_sibling(sibling, into));
     superseded.write(context.vector(), siblings, ExtensionWriter::new(into, start + EXTENSIONS_AT));
+    Ok(())
+}
+
+/// Changes what an encoded object remembers of superseded writes, without a copy of its values.
+pub(crate) fn edit_superseded(
+    object: &mut Vec<u8>,
+    edit: impl FnOnce(&[SiblingRef<'_>], &mut SupersededWrites),
+) -> Result<(), ObjectError> {
+    let decoded = ObjectRef::skim(object)?;
+    let siblings: Vec<_> = decoded.siblings().collect();
+    let mut superseded = decoded.superseded();
+    edit(&siblings, &mut superseded);
+    let mut counted = Vec::with_capacity(1 + superseded.estimate_bytes());
+    counted.push(0);
+    superseded.write(&decoded.vector(), &siblings, ExtensionWriter::new(&mut counted, 0));
+    object.truncate(object.len() - decoded.extensions.len());
+    object[EXTENSIONS_AT] = counted[0];
+    object.extend_from_slice(&counted[1..]);
     Ok(())
 }
 

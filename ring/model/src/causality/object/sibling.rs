@@ -74,7 +74,7 @@ impl<'a> SiblingRef<'a> {
     }
 
     #[inline]
-    pub(super) fn write(&self, into: &mut Vec<u8>) {
+    pub(crate) fn write(&self, into: &mut Vec<u8>) {
         let expires = self.expiry != Expiry::NEVER;
         let mut flags = 0;
         flags |= if self.tombstone { FLAG_TOMBSTONE } else { 0 };
@@ -95,6 +95,16 @@ impl<'a> SiblingRef<'a> {
             into.extend_from_slice(&self.expiry.0.to_le_bytes());
         }
         into.extend_from_slice(self.value);
+    }
+
+    /// For a sibling with an empty value, in whose place `write_value` appends less than 4 GiB.
+    pub(crate) fn write_with(&self, into: &mut Vec<u8>, write_value: impl FnOnce(&mut Vec<u8>)) {
+        let len_at = into.len() + FLAGS_AT + 1;
+        self.write(into);
+        let start = into.len();
+        write_value(into);
+        let len = (into.len() - start) as u32;
+        into[len_at..][..size_of_val(&len)].copy_from_slice(&len.to_le_bytes());
     }
 
     pub fn to_owned(&self) -> Sibling {

@@ -8,8 +8,8 @@ use coronet_peer::record::{Record, RecordAction};
 use coronet_ring::consensus::{ABSENT_HEAD, Move, Relay};
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::quorum::ReplicaSet;
-use coronet_ring::rpc::Reply;
-use coronet_ring::rpc::step::{StoreRole, write_commit};
+use coronet_ring::rpc::step::{ShortStep, StoreRole, write_commit};
+use coronet_ring::rpc::{ReplicaError, Reply};
 use coronet_ring::{Micros, NodeId, PartitionMap, Replication};
 
 use super::fast::Slab;
@@ -20,7 +20,9 @@ use super::turns::Turns;
 use crate::node::cluster::peers::{Lanes, compute_timeout_micros};
 use crate::node::message::fast_id::FastId;
 use crate::node::message::outbox::Outbox;
-use crate::node::message::{ControlBatch, DataBatch, DirectStep, InboundRecord, RoundNews, Ticket};
+use crate::node::message::{
+    ControlBatch, DataBatch, DirectStep, InboundRecord, MAX_RECORD_BYTES, RoundNews, Ticket,
+};
 use crate::node::replica_sets::ReplicaSets;
 use crate::node::{ControlId, NodeEnv, to_micros, to_nanos};
 
@@ -33,6 +35,15 @@ struct RoundSlot {
     replicas: Rc<ReplicaSet>,
     relay: Relay,
     started_at: Nanos,
+}
+
+#[derive(Clone, Copy)]
+enum Sent {
+    FirstStep,
+    /// Short if the proposal is.
+    Commit(StoreRole),
+    /// For a replica that could not expand the short one.
+    WholeCommit(StoreRole),
 }
 
 pub(super) struct DirectRounds {
@@ -114,6 +125,7 @@ impl<E: NodeEnv> RoundRunner<'_, E> {
             }
             // Any of its rounds holds the whole batch.
             let bytes = request.operation.estimate_bytes()
+                + round.whole.as_ref().map_or(0, Vec::len)
                 + if index + 1 == batch.rounds.len() { batch.arena.0.capacity() } else { 0 };
             let ticket = Ticket { batch: Arc::clone(batch), index };
             let sequence = self
@@ -138,6 +150,12 @@ impl<E: NodeEnv> RoundRunner<'_, E> {
             return self.requests.counters_mut().late_responses += 1;
         };
         let (round, now) = (slot.ticket.round(), self.env.now());
+        if matches!(reply, Some(Reply::Refused(ReplicaError::MissingBase)))
+            && let Some(role) = slot.relay.find_pending_commit(position, is_release)
+        {
+            self.send_round_step(sequence, position, Sent::WholeCommit(role), now);
+            return self.advance_round(sequence, now);
+        }
         let agrees = reply.map(|reply| match round.step {
             DirectStep::Confirm { head } => *reply == Reply::Digest(head),
             DirectStep::Propose { .. } => matches!(reply, Reply::Stored),
@@ -203,10 +221,14 @@ impl<E: NodeEnv> RoundRunner<'_, E> {
             let request = &slot.ticket.round().request;
             let owner = self.partition_map.core_of(request.leaf.partition);
             match next {
-                Move::Ask(position) => self.send_round_step(sequence, position, None, now),
-                Move::Choose => self.send_round_step(sequence, 0, Some(StoreRole::Choice), now),
+                Move::Ask(position) => {
+                    self.send_round_step(sequence, position, Sent::FirstStep, now)
+                }
+                Move::Choose => {
+                    self.send_round_step(sequence, 0, Sent::Commit(StoreRole::Choice), now)
+                }
                 Move::Release(position) => {
-                    self.send_round_step(sequence, position, Some(StoreRole::Release), now)
+                    self.send_round_step(sequence, position, Sent::Commit(StoreRole::Release), now)
                 }
                 Move::Reply(acks) if let Some(id) = request.forwarded_as => {
                     let verdict = Box::new(slot.ticket.round().verdict.clone());
@@ -238,17 +260,14 @@ impl<E: NodeEnv> RoundRunner<'_, E> {
         }
     }
 
-    /// Sends the commit in this role, or else the first step.
-    fn send_round_step(
-        &mut self,
-        sequence: u64,
-        position: usize,
-        role: Option<StoreRole>,
-        now: Nanos,
-    ) {
+    fn send_round_step(&mut self, sequence: u64, position: usize, sent: Sent, now: Nanos) {
         let DirectRounds { control, slab, commit, .. } = &mut self.direct;
         let Some(RoundSlot { ticket, replicas, relay, .. }) = slab.get_mut(sequence) else {
             return;
+        };
+        let role = match sent {
+            Sent::FirstStep => None,
+            Sent::Commit(role) | Sent::WholeCommit(role) => Some(role),
         };
         let (round, is_release) = (ticket.round(), role == Some(StoreRole::Release));
         let (action, head) = match (round.step, role) {
@@ -260,8 +279,15 @@ impl<E: NodeEnv> RoundRunner<'_, E> {
             }
             (DirectStep::Propose { base, .. }, Some(role)) => {
                 commit.clear();
-                if let Some(register) = ticket.find_proposal() {
-                    write_commit(register, base, role, commit);
+                commit.shrink_to(2 * MAX_RECORD_BYTES);
+                let whole = round.whole.as_deref().filter(|_| matches!(sent, Sent::WholeCommit(_)));
+                if round.whole.is_some() && whole.is_none() {
+                    ShortStep::write_start(commit);
+                }
+                if let Some(register) = ticket.find_proposal()
+                    && let Some(object) = whole.or(register.find_proposal())
+                {
+                    write_commit((register, object), base, role, commit);
                 }
                 (RecordAction::Step(commit), None)
             }
@@ -299,9 +325,7 @@ impl<E: NodeEnv> RoundRunner<'_, E> {
 
     fn hint_round(&mut self, target: NodeId, ticket: &Ticket) {
         let round = ticket.round();
-        if let Some(register) = ticket.find_proposal()
-            && let Some(object) = register.find_proposal()
-        {
+        if let Some(object) = ticket.find_object() {
             let hint = OutgoingRequest {
                 keyspace: round.request.keyspace,
                 partition: round.request.leaf.partition,

@@ -7,6 +7,7 @@ use coronet_ring::consensus::{Ballots, Succession};
 use coronet_ring::{Actor, KeyspaceId, Micros, Subpartition};
 
 use crate::node::NodeEnv;
+use crate::node::differences::find_difference;
 use crate::node::map::{Map, new_map};
 use crate::node::scripts::Interpreter;
 
@@ -72,7 +73,9 @@ impl Default for Turns {
 impl Turns {
     pub(super) fn ballots(&mut self, env: &impl NodeEnv) -> &mut Ballots {
         self.ballots.get_or_insert_with(|| {
-            Ballots::new(Actor(env.random())).with_runner(Rc::new(Interpreter::new(env)))
+            Ballots::new(Actor(env.random()))
+                .with_runner(Rc::new(Interpreter::new(env)))
+                .with_differences(find_difference)
         })
     }
 

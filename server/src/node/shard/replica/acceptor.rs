@@ -1,12 +1,14 @@
 //! Takes the steps of conditional operations, and hands their registers over to new replicas.
 
+mod expand;
 mod hold;
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use crate::node::overload::transit;
-use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
+use coronet_lsm::{CachedRead, SharedBytes};
 use coronet_probe::{Bug, Mark, Promotion, mark, seeded};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::causality::replacement::{Base, Replacement, cut_head};
@@ -23,10 +25,12 @@ use coronet_ring::{Cycle, KeyspaceId, Subpartition};
 use super::write::{
     CopyWriter, IncomingCopy, RegisterWrite, WriteOptions, replace_replica, update_replica,
 };
-use crate::node::message::MAX_RECORD_BYTES;
+use crate::node::message::MAX_DIRECT_BYTES;
 use crate::node::shard::engine_key::{build_engine_key, to_user_key};
 use crate::node::shard::error::to_replica_error;
-use crate::node::shard::store::{OpenKeyspace, RegisterId, RegisterUpdate, Store};
+use crate::node::shard::store::{
+    OpenKeyspace, RegisterId, RegisterUpdate, Store, UncommittedWrite,
+};
 use crate::node::{ControlId, ControlMessage, CoreId, NodeEnv};
 
 /// A smaller copy is sent faster than its head is cut. Most values in simulations are short.
@@ -52,6 +56,8 @@ pub(super) struct Acceptor<E: NodeEnv> {
     rpc_id: u64,
     topology: u64,
     cycle: Cycle,
+    /// The object of a short step. The register of a proposal has only the difference.
+    expanded: Cell<Option<SharedBytes>>,
 }
 
 impl<E: NodeEnv> Acceptor<E> {
@@ -61,7 +67,15 @@ impl<E: NodeEnv> Acceptor<E> {
         request: StepHeader,
     ) -> Self {
         let StepHeader { rpc_id, leaf, topology, cycle, .. } = request;
-        Acceptor { store: Rc::clone(store), keyspace, leaf, rpc_id, topology, cycle }
+        Acceptor {
+            store: Rc::clone(store),
+            keyspace,
+            leaf,
+            rpc_id,
+            topology,
+            cycle,
+            expanded: Cell::new(None),
+        }
     }
 
     pub(super) fn take_step(self, step: Step<'_>) {
@@ -81,6 +95,7 @@ impl<E: NodeEnv> Acceptor<E> {
         let id = RegisterId::of_leaf(&self.keyspace, self.leaf);
         let ballot = step.ballot();
         match step {
+            Step::Short(short) => return self.take_short_step(id, short),
             Step::Propose { register, premise } => return self.hold(id, register, premise),
             Step::Store { register, object, base, role: role @ StoreRole::Choice } => {
                 return self.store_step((id, register, role), object, base);
@@ -276,21 +291,23 @@ impl<E: NodeEnv> Acceptor<E> {
         }
         let update = store.registers().plan_update(id, register, role);
         let Some(object) = object else {
-            return match store.registers().write(&update) {
+            return match self.write_register(&update) {
                 Ok(written) => store.queue_response(written, self.rpc_id),
                 Err(error) => self.respond(Err(error)),
             };
         };
         let engine_key = &build_engine_key(self.leaf.partition, register.key);
+        let owner = self.expanded.take();
         let incoming = IncomingCopy {
             keyspace,
             engine_key,
             object,
+            owner: owner.as_ref(),
             base,
             durability: Durability::Durable,
             register: Some(&update),
         };
-        if object.len() <= MAX_RECORD_BYTES
+        if object.len() <= MAX_DIRECT_BYTES
             && Promotion::has_fast_path()
             && let Some(written) = incoming.store_in_place(store)
         {
@@ -328,6 +345,18 @@ impl<E: NodeEnv> Acceptor<E> {
                 Ok(object)
             },
         );
+    }
+
+    fn write_register(
+        &self,
+        update: &RegisterUpdate<'_>,
+    ) -> Result<UncommittedWrite, ReplicaError> {
+        match self.expanded.take() {
+            Some(object) => {
+                self.store.registers().write_short(update, SharedBytes::unwrap_or_clone(object))
+            }
+            None => self.store.registers().write(update),
+        }
     }
 
     fn end_own_round(&self, id: RegisterId, ballot: Ballot, role: StoreRole) {

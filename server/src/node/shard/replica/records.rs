@@ -156,8 +156,15 @@ impl<E: NodeEnv> Replica<E> {
         match record.action {
             RecordAction::Merge { object, durability } => {
                 let base = head.map(|head| Base { head, sum: record.sum });
-                let incoming =
-                    IncomingCopy { keyspace, engine_key, object, base, durability, register: None };
+                let incoming = IncomingCopy {
+                    keyspace,
+                    engine_key,
+                    object,
+                    owner: None,
+                    base,
+                    durability,
+                    register: None,
+                };
                 if let Some(written) = incoming.store_in_place(&self.store) {
                     self.store.queue_response(written, rpc_id);
                     if seeded(Bug::RecordAnsweredEarly) {

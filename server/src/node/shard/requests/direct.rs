@@ -7,28 +7,30 @@ use std::cell::OnceCell;
 use std::pin::pin;
 use std::rc::Rc;
 
-use coronet_lsm::CachedRead;
 use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_lsm::{CachedRead, SharedBytes};
 use coronet_probe::{Bug, Promotion, seeded};
 use coronet_ring::consensus::{Decider, DirectEffect};
 use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::leaves::Contribution;
 use coronet_ring::quorum::AckSummary;
 use coronet_ring::rpc::operation::{Operation, Verdict};
 use coronet_ring::rpc::register::{Content, Register};
-use coronet_ring::rpc::step::StoreRole;
+use coronet_ring::rpc::step::{ShortStep, StoreRole};
 use coronet_ring::rpc::{CoordinationError, Durability};
 use coronet_ring::{Actor, Dot, ObjectRef, key_hash};
 use futures_util::future::select;
 
+use crate::node::differences::find_difference;
 use crate::node::message::{
-    Arena, ClientReply, ConsensusRequest, DirectRound, DirectStep, Inquiry, MAX_RECORD_BYTES,
-    ReplyDetail,
+    Arena, ClientReply, ConsensusRequest, DirectRound, DirectStep, Inquiry, MAX_DIRECT_BYTES,
+    MAX_RECORD_BYTES, ReplyDetail,
 };
 use crate::node::shard::context::{Context, READ_FAILOVER_DELAY};
-use crate::node::shard::engine_key::build_engine_key;
+use crate::node::shard::engine_key::{StoredEntry, build_engine_key};
 use crate::node::shard::store::{
     BatchOptions, Logging, LoneVerdict, ObjectWrite, OpenKeyspace, RegisterId, RegisterUpdate,
-    Store, is_worn,
+    Store, is_worn, measure_merge,
 };
 use crate::node::{CoreMessage, NodeEnv, to_micros, to_nanos};
 
@@ -36,6 +38,8 @@ use crate::node::{CoreMessage, NodeEnv, to_micros, to_nanos};
 enum Obstacle {
     /// Register or copy are not in memory, or not durable yet.
     Disk,
+    /// A large copy gets a task of its own, so that other requests are served between two of them.
+    Size,
     NeedsProposer,
 }
 
@@ -46,8 +50,18 @@ struct Decided {
     /// With the ballot of a write.
     register: Register,
     is_alone: bool,
-    /// What the only replica needs of the replaced object.
-    replaced: Option<Vec<u8>>,
+    replaced: Replaced,
+}
+
+/// What a write needs of the copy that it replaces.
+#[derive(Default)]
+struct Replaced {
+    /// For other replicas.
+    difference: Option<Vec<u8>>,
+    /// The others are for the only replica.
+    stored_sum: Contribution,
+    has_stored_value: bool,
+    client_bytes: usize,
 }
 
 pub(super) struct DirectRounds<E: NodeEnv> {
@@ -70,10 +84,10 @@ impl<E: NodeEnv> DirectRounds<E> {
         request: ConsensusRequest,
         keyspace: &Rc<OpenKeyspace<E>>,
     ) {
-        match self.decide(&request, keyspace, self.context.env().now()) {
+        match self.decide(&request, keyspace, (self.context.env().now(), MAX_RECORD_BYTES)) {
             Ok(decided) => self.start_round(request, keyspace, decided),
             Err(Obstacle::NeedsProposer) => self.start_proposer(request),
-            Err(Obstacle::Disk) => {
+            Err(Obstacle::Disk | Obstacle::Size) => {
                 let (rounds, keyspace) = (Rc::clone(self), Rc::clone(keyspace));
                 self.context.env().spawn(TaskClass::Foreground, async move {
                     rounds.decide_after_read(request, &keyspace).await
@@ -165,9 +179,11 @@ impl<E: NodeEnv> DirectRounds<E> {
         select(pin!(load), pin!(env.sleep(timeout))).await;
         let is_current =
             self.store.keyspaces().get(keyspace.id).is_some_and(|it| std::ptr::eq(&*it, keyspace));
-        match is_current
-            .then(|| keyspace.tree.repeat_reads(|| self.decide(&request, keyspace, env.now())))
-        {
+        match is_current.then(|| {
+            keyspace
+                .tree
+                .repeat_reads(|| self.decide(&request, keyspace, (env.now(), MAX_DIRECT_BYTES)))
+        }) {
             Some(Ok(decided)) => self.start_round(request, keyspace, decided),
             Some(Err(_)) | None => self.start_proposer(request),
         }
@@ -194,7 +210,7 @@ impl<E: NodeEnv> DirectRounds<E> {
             && !(sets.view().is_overloaded || self.context.is_draining())
             && !store.is_incomplete(request.leaf.partition, keyspace)
             && store.registers().has_tree()
-            && store.competition().has_room()
+            && store.competition().has_room(0)
             && store.engine().check_writable().is_ok()
             && !Promotion::is_forced(|| self.context.env().random());
         is_eligible.then_some(set.replicas.len() == 1)
@@ -204,7 +220,7 @@ impl<E: NodeEnv> DirectRounds<E> {
         &self,
         request: &ConsensusRequest,
         keyspace: &OpenKeyspace<E>,
-        now: Nanos,
+        (now, max_bytes): (Nanos, usize),
     ) -> Result<Decided, Obstacle> {
         let is_alone = self.admit_write(request, keyspace, now).ok_or(Obstacle::NeedsProposer)?;
         let (store, id) = (&*self.store, RegisterId::of_leaf(keyspace, request.leaf));
@@ -244,21 +260,40 @@ impl<E: NodeEnv> DirectRounds<E> {
             is_alone,
         };
         let read = keyspace.tree.get_latest_cached(engine_key, |copy| {
-            copy.is_none_or(|copy| copy.len() <= MAX_RECORD_BYTES).then_some(())?;
-            let decision = decider.decide(
-                &request.operation,
-                (key_hash(&request.key), copy),
-                &mut register,
-            )?;
-            Some((decision, copy.filter(|_| is_alone).map(<[u8]>::to_vec)))
+            let bytes = copy.map_or(0, <[u8]>::len);
+            if bytes > MAX_RECORD_BYTES {
+                self.admit_large_copy(request, id, (bytes, now))?;
+            }
+            (bytes <= max_bytes).then_some(()).ok_or(Obstacle::Size)?;
+            let decision =
+                decider.decide(&request.operation, (key_hash(&request.key), copy), &mut register);
+            let (verdict, effect) = decision.ok_or(Obstacle::NeedsProposer)?;
+            let replaced = match &effect {
+                DirectEffect::Write { object, .. } if is_alone => self.replace_only_copy(
+                    keyspace,
+                    StoredEntry { key: engine_key, stored: copy },
+                    object,
+                ),
+                DirectEffect::Write { object, .. } => {
+                    let difference = copy.and_then(|copy| find_difference(copy, object));
+                    Replaced { difference, ..Replaced::default() }
+                }
+                DirectEffect::Read { .. } => Replaced::default(),
+            };
+            Ok((verdict, effect, replaced))
         });
-        let ((verdict, effect), replaced) = match read {
-            Ok(CachedRead::Done(Some(decision))) => decision,
+        let (verdict, effect, replaced) = match read {
+            Ok(CachedRead::Done(decided)) => decided?,
             Ok(CachedRead::NeedsIo(_)) => return Err(Obstacle::Disk),
-            _ => return Err(Obstacle::NeedsProposer),
+            Err(_) => return Err(Obstacle::NeedsProposer),
         };
+        // Only a proposer bounds the large values that wait for their clients.
+        if verdict.found.as_ref().is_some_and(|found| found.len() > MAX_RECORD_BYTES) {
+            return Err(Obstacle::NeedsProposer);
+        }
         if let DirectEffect::Write { object, .. } = &effect {
-            let is_promised = object.len() <= MAX_RECORD_BYTES
+            let sent_bytes = replaced.difference.as_ref().unwrap_or(object).len();
+            let is_promised = (is_alone || sent_bytes <= MAX_RECORD_BYTES)
                 && !is_worn(object)
                 && registers.promise(keyspace.id, request.leaf, ballot).is_ok_and(|it| it < ballot);
             is_promised.then_some(()).ok_or(Obstacle::NeedsProposer)?;
@@ -266,6 +301,42 @@ impl<E: NodeEnv> DirectRounds<E> {
             register.key.clone_from(&request.key);
         }
         Ok(Decided { verdict, effect, register, is_alone, replaced })
+    }
+
+    /// A proposer applies the writes that wait for one key together, at the cost of one copy.
+    fn admit_large_copy(
+        &self,
+        request: &ConsensusRequest,
+        id: RegisterId,
+        (bytes, now): (usize, Nanos),
+    ) -> Result<(), Obstacle> {
+        let (registers, competition) = (self.store.registers(), self.store.competition());
+        let is_hot = !registers.is_durable(id);
+        if is_hot {
+            competition.record_collision(id, now);
+        }
+        let write = request.operation.write.as_ref();
+        let is_admitted = !is_hot
+            && write.is_some_and(|it| !it.returns_whole_value())
+            && bytes <= MAX_DIRECT_BYTES
+            && competition.has_room(bytes);
+        is_admitted.then_some(()).ok_or(Obstacle::NeedsProposer)
+    }
+
+    fn replace_only_copy(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        entry: StoredEntry<'_>,
+        object: &[u8],
+    ) -> Replaced {
+        let StoredEntry { key, stored } = entry;
+        let [old, new] = [stored, Some(object)].map(|it| ObjectRef::skim(it?).ok());
+        let (store, new) = (&*self.store, new.unwrap_or_default());
+        store.dots().compare_own_dots(keyspace, key, old.as_ref(), &new);
+        let client_bytes = measure_merge(key, old.as_ref(), &new);
+        let ObjectWrite { stored_sum, has_stored_value, .. } =
+            ObjectWrite::replace_decoded(store.engine(), key, object, old.as_ref());
+        Replaced { difference: None, stored_sum, has_stored_value, client_bytes }
     }
 
     fn start_round(
@@ -277,24 +348,25 @@ impl<E: NodeEnv> DirectRounds<E> {
         if decided.is_alone {
             return self.store_alone(request, keyspace, decided);
         }
-        let Decided { verdict, effect, mut register, .. } = decided;
+        let Decided { verdict, effect, mut register, replaced, .. } = decided;
         let (topology, cycle) =
             (self.context.replica_sets().version(), self.store.garbage().horizon().cycle);
-        let to_round = move |request, ballot, step| DirectRound {
+        let to_round = move |request, ballot, step, whole| DirectRound {
             request,
             verdict,
             topology,
             cycle,
             ballot,
             step,
+            whole,
         };
         let (control, id) =
             (self.context.find_proposer(&request), RegisterId::of_leaf(keyspace, request.leaf));
         let (object, premise, base, is_extension) = match effect {
             DirectEffect::Read { head } => {
-                return self
-                    .context
-                    .send_round(control, |_| to_round(request, 0, DirectStep::Confirm { head }));
+                return self.context.send_round(control, |_| {
+                    to_round(request, 0, DirectStep::Confirm { head }, None)
+                });
             }
             DirectEffect::Write { object, premise, base, is_extension } => {
                 (object, premise, base, is_extension)
@@ -306,10 +378,19 @@ impl<E: NodeEnv> DirectRounds<E> {
             return self.start_proposer(request);
         }
         self.store.competition().start_round(id, register.ballot, to_nanos(request.deadline));
+        let (object, whole) = match replaced.difference {
+            Some(difference) => (difference, Some(object)),
+            None => (object, None),
+        };
         register.content = Content::Held { object, cycle };
         let build = move |arena: &mut Arena| {
-            let proposal = arena.push_with(|into| premise.write_step(&register, into));
-            to_round(request, register.ballot, DirectStep::Propose { proposal, base })
+            let proposal = arena.push_with(|into| {
+                if whole.is_some() {
+                    ShortStep::write_start(into);
+                }
+                premise.write_step(&register, into);
+            });
+            to_round(request, register.ballot, DirectStep::Propose { proposal, base }, whole)
         };
         if !is_extension {
             return self.context.send_round(control, build);
@@ -331,13 +412,20 @@ impl<E: NodeEnv> DirectRounds<E> {
     ) {
         let Decided { verdict, effect, register, replaced, .. } = decided;
         let id = RegisterId::of_leaf(keyspace, request.leaf);
-        let DirectEffect::Write { object, .. } = effect else {
+        let DirectEffect::Write { mut object, .. } = effect else {
             let Some(client) = request.client else { return };
             return self.reply_when_durable(id, LoneVerdict { client, verdict: Box::new(verdict) });
         };
         let (store, register) = (&*self.store, register.encode());
         let key = &build_engine_key(request.leaf.partition, &request.key);
-        let write = ObjectWrite::new(store.engine(), key, &object, replaced.as_deref());
+        let Replaced { stored_sum, has_stored_value, client_bytes, .. } = replaced;
+        let owner = (object.len() > MAX_RECORD_BYTES).then(|| {
+            object.shrink_to_fit();
+            SharedBytes::new(std::mem::take(&mut object))
+        });
+        let object = owner.as_deref().unwrap_or(&object);
+        let write = ObjectWrite::new(store.engine(), key, object, None);
+        let write = ObjectWrite { stored_sum, has_stored_value, owner: owner.as_ref(), ..write };
         let update = RegisterUpdate::new(id, register.decode(), StoreRole::Vote);
         let options = BatchOptions {
             logging: Logging::Logged,
@@ -349,12 +437,8 @@ impl<E: NodeEnv> DirectRounds<E> {
         let Ok(written) = store.write_object(keyspace, write, options) else {
             return self.start_proposer(request);
         };
-        let [old, new] = [replaced.as_deref(), Some(&object[..])]
-            .map(|it| it.and_then(|it| ObjectRef::skim(it).ok()));
-        let new = new.unwrap_or_default();
-        store.dots().compare_own_dots(keyspace, key, old.as_ref(), &new);
-        store.dots().observe_timestamp(new.latest_hlc());
-        keyspace.client_data.record_merge(key, old.as_ref(), &new);
+        store.dots().observe_timestamp(ObjectRef::skim(object).unwrap_or_default().latest_hlc());
+        keyspace.client_data.record_bytes(client_bytes);
         if let Some(client) = request.client {
             store.queue_verdict(
                 written,

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use coronet_lsm::CachedRead;
+use coronet_lsm::{CachedRead, SharedBytes};
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::{AppliedChange, Change, ChangeError};
@@ -14,12 +14,13 @@ use coronet_ring::{Hlc, ObjectRef};
 use super::key_write::KeyWrite;
 use super::plan::Issuing;
 use crate::node::counters::count;
+use crate::node::differences::has_stored_value;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::engine_key::StoredEntry;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::store::{
     BatchOptions, ClientAck, KeyIssuer, KeyUpdate, Logging, ObjectWrite, OpenKeyspace, Store,
-    UncommittedWrite, has_stored_value, is_slow_to_update, weigh_object,
+    UncommittedWrite, is_slow_to_update, weigh_object,
 };
 use crate::node::{NodeEnv, Operation, PendingReply};
 
@@ -63,6 +64,8 @@ pub(super) struct Applied {
 pub(super) struct Scratch {
     pub key: Vec<u8>,
     pub object: Vec<u8>,
+    /// Takes the place of `object` while a large one is stored.
+    pub shared: Option<SharedBytes>,
     pub context: Vec<u8>,
     /// Contribution of the replaced object to the sum of its leaf.
     pub stored_sum: Contribution,
@@ -212,13 +215,15 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
 
     #[inline]
     pub(super) fn store_object(&self, scratch: &Scratch) -> coronet_lsm::Result<UncommittedWrite> {
-        let object = ObjectRef::skim(&scratch.object).ok();
+        let bytes = scratch.shared.as_deref().unwrap_or(&scratch.object);
+        let object = ObjectRef::skim(bytes).ok();
         assert!(object.is_some(), "a write has built an object that cannot be read");
         let write = ObjectWrite {
             decoded: object.as_ref(),
             key: &scratch.key,
             key_hash: self.write.key_hash,
-            bytes: &scratch.object,
+            bytes,
+            owner: scratch.shared.as_ref(),
             stored_sum: scratch.stored_sum,
             has_stored_value: scratch.has_stored_value,
         };

@@ -1,10 +1,9 @@
 //! MULTI_GET: many keys, read as single keys are, with one reply of several frames.
 //!
 //! The core of the connection reads [`MAX_BATCH_KEYS`] keys at a time. It sends each key to the
-//! core that owns it, which reads it alone or passes it to a coordinator. Once a batch has
+//! core that owns it, which plans its read like that of a GET. Once a batch has
 //! [`MAX_BATCH_BYTES`], the remaining keys move to the next batch. The next batch is sized for the
-//! largest object of the previous one, and waits until the client has read most of the reply. In a
-//! linearizable keyspace each key goes to a proposer instead.
+//! largest object of the previous one, and waits until the client has read most of the reply.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -20,12 +19,13 @@ use coronet_ring::quorum::AckSummary;
 use coronet_ring::rpc::{CoordinationError, ReplicaError};
 use coronet_ring::{Conflicts, CoreId, Subpartition, key_hash};
 
-use super::plan::{ReadWay, plan_read};
-use super::read::Reads;
+use super::plan::{ReadWay, ask_majority, plan_read};
+use super::read::{Confirmation, Reads};
 use super::replies::Replies;
-use super::router::{HashedKey, Router};
+use super::router::{HashedKey, KeyTarget, Router};
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, KeyReads, Operation, Waiter};
+use crate::node::request::Order;
 use crate::node::shard::completion::{Completion, FoundObject, Success};
 use crate::node::shard::connections::{
     Connections, KeyBatch, KeyResult, MAX_BATCH_BYTES, MAX_EXPLAINED_KEYS, combine_acks,
@@ -52,7 +52,8 @@ struct MultiGet<E: NodeEnv> {
     keyspace: Rc<OpenKeyspace<E>>,
     request: GetRequest,
     conflicts: Conflicts,
-    is_linearizable: bool,
+    /// Of the reads of the keys.
+    order: Order,
     keys: Vec<Vec<u8>>,
     /// Positions of the keys that have no result yet, ascending.
     remaining: VecDeque<u16>,
@@ -100,7 +101,7 @@ impl<E: NodeEnv> MultiGets<E> {
         count(&self.context.counters().multi_gets);
         let header = request.header;
         let arrived = reply.to.arrived;
-        let multi_get = MultiGet {
+        let mut multi_get = MultiGet {
             reply: reply.clone(),
             request: self.context.build_get_request(
                 header,
@@ -109,8 +110,7 @@ impl<E: NodeEnv> MultiGets<E> {
                 request.now,
             ),
             conflicts: resolve_conflict_policy(header, keyspace.conflicts),
-            is_linearizable: keyspace.is_linearizable(&self.context)
-                && !seeded(Bug::OrderedReadIsPlain),
+            order: Order::Unordered,
             keyspace,
             remaining: (0..keys.len() as u16).collect(), // the codec's limit fits a u16
             batch_keys: MAX_BATCH_KEYS,
@@ -118,10 +118,14 @@ impl<E: NodeEnv> MultiGets<E> {
             acks: None,
             read_at: request.now,
         };
+        if multi_get.keyspace.is_linearizable(&self.context) && !seeded(Bug::OrderedReadIsPlain) {
+            multi_get.order = Order::Implied;
+            ask_majority(&mut multi_get.request);
+        }
         // The result of a key has no room for the text of this error.
         let quorum = multi_get.request.quorum;
         let replicas = self.context.count_replicas(multi_get.keyspace.replication());
-        if replicas > 0 && quorum.count_required(replicas).is_none() && !multi_get.is_linearizable {
+        if replicas > 0 && quorum.count_required(replicas).is_none() {
             return Err((&quorum.to_out_of_range_error(replicas)).into());
         }
         let multi_gets = Rc::clone(self);
@@ -183,24 +187,15 @@ impl<E: NodeEnv> MultiGets<E> {
         for (core, keys) in by_core {
             let keyspace = multi_get.keyspace.id;
             let request = request.clone();
-            let reply = Box::new(multi_get.reply.clone());
+            let mut reply = Box::new(multi_get.reply.clone());
+            reply.to.route.order = multi_get.order;
             let reads = KeyReads { reply, batch: id, keyspace, request, keys };
             match core == self.context.me() {
-                _ if multi_get.is_linearizable => self.start_proposers(&multi_get.keyspace, reads),
                 true => self.read_own_keys(reads),
                 false => self.context.env().send(core, CoreMessage::ReadKeys(reads)),
             }
         }
         self.connections.batches().wait_for_batch(self.context.env(), id).await
-    }
-
-    fn start_proposers(&self, keyspace: &Rc<OpenKeyspace<E>>, reads: KeyReads) {
-        for (index, key) in &reads.keys {
-            let partition = self.context.partition_map().partition_of(key);
-            let key = HashedKey { key, hash: 0, leaf: Subpartition::of_key(partition, key) };
-            let client = address_key(&reads, *index);
-            self.router.start_proposer(client, (keyspace, key), None, reads.request.deadline);
-        }
     }
 
     /// Reads keys that this core owns, for the core of the connection.
@@ -232,9 +227,18 @@ impl<E: NodeEnv> MultiGets<E> {
             let own_copy = match way {
                 ReadWay::Coordinator | ReadWay::Round => Ok(None),
                 ReadWay::OwnCopy => self.reads.read_cached_copy(&keyspace, hashed, || core),
-                ReadWay::Confirmation => self
-                    .reads
-                    .read_cached_copy(&keyspace, hashed, || self.router.find_coordinator(hashed)),
+                ReadWay::Confirmation => {
+                    let (reply, conflicts) = (&reply_to.reply, reply_to.conflicts);
+                    let target = KeyTarget { keyspace: &keyspace, key: hashed, reply, conflicts };
+                    match self.reads.confirm_cached_copy(&target, request) {
+                        Ok(Confirmation::Started { copy_bytes }) => {
+                            bytes += copy_bytes;
+                            continue;
+                        }
+                        Ok(Confirmation::NeedsCoordinator { own_copy }) => Ok(own_copy),
+                        Err(error) => Err(error),
+                    }
+                }
             };
             let Ok(own_copy) = own_copy else {
                 self.refuse_key(reply_to, ReplicaError::Busy);

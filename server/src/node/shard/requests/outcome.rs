@@ -5,7 +5,6 @@ use coronet_net::{ErrorCode, Status};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::quorum::AckSummary;
-use coronet_ring::rpc::register::RegisterRef;
 use coronet_ring::rpc::{CoordinationError, ReplicaError, strip_note};
 
 use super::Requests;
@@ -89,9 +88,9 @@ impl<E: NodeEnv> Requests<E> {
         let now = self.context.env().now();
         for (ticket, acks) in replies {
             let FastRequest { reply, hash, conflicts, operation, .. } = ticket.request();
-            if let Waiter::Task(id) = reply.to.waiter {
-                let result = Ok(copy_success(ticket));
-                self.connections.tasks().complete(id, Completion { result, acks: *acks });
+            if reply.to.waiter != Waiter::Client {
+                let completion = Completion { result: Ok(copy_success(ticket)), acks: *acks };
+                self.replies.complete(&ClientReply::without_values(reply.clone()), completion);
                 continue;
             }
             let header = reply.build_quorum_header(Status::Ok, acks, now);
@@ -126,10 +125,9 @@ impl<E: NodeEnv> Requests<E> {
             }
             (RoundNews::Decided(_), None) => {}
             (RoundNews::Outbid(ballot), _) => self.store.registers().observe_ballot(ballot),
-            (RoundNews::Abandoned { is_in_doubt }, _) => self.router.direct().resume(
-                round,
-                ticket.find_proposal().and_then(RegisterRef::find_proposal).filter(|_| is_in_doubt),
-            ),
+            (RoundNews::Abandoned { is_in_doubt }, _) => {
+                self.router.direct().resume(round, ticket.find_object().filter(|_| is_in_doubt))
+            }
         }
     }
 
@@ -168,7 +166,7 @@ impl<E: NodeEnv> Requests<E> {
     }
 }
 
-#[cold]
+#[inline(never)]
 fn copy_success(ticket: &Ticket) -> Success {
     match &ticket.request().operation {
         FastOperation::Put(put) => Success::Written {

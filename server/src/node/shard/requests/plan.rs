@@ -109,7 +109,13 @@ pub(super) enum Issuing {
     Elsewhere,
 }
 
-/// `get` has the quorum of its order: an ordered read asks a strict majority.
+/// Gives an ordered read its quorum.
+#[inline(always)]
+pub(super) fn ask_majority(get: &mut GetRequest) {
+    (get.quorum, get.mode, get.monotonic) = (QuorumSize::Quorum, QuorumMode::Strict, true);
+}
+
+/// `get` has the [quorum](ask_majority) of its order.
 #[inline(always)]
 pub(super) fn plan_read(get: &GetRequest, order: Order, set: &ReplicaSet, role: Role) -> ReadWay {
     // Such a read also buries the proposals that it does not return.

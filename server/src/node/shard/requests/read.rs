@@ -15,11 +15,11 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::consensus::find_head_to_confirm;
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::quorum::{QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::quorum::ReplicaSet;
 use futures_util::future::{Either, select};
 
 use self::shared::SharedReads;
-use super::plan::{ReadWay, plan_read, refuse_racks};
+use super::plan::{ReadWay, ask_majority, plan_read, refuse_racks};
 use super::replies::{Replies, write_reply};
 use super::router::{HashedKey, KeyTarget, RoutedRequest, Router};
 use crate::node::counters::count;
@@ -55,6 +55,14 @@ impl<E: NodeEnv> Job for DiskRead<E> {
     async fn run(self) {
         Rc::clone(&self.reads).get_from_disk(self).await;
     }
+}
+
+/// What has become of a key of a MULTI_GET that needs a quorum.
+pub(super) enum Confirmation {
+    /// On the fast path.
+    Started { copy_bytes: usize },
+    /// `own_copy` is `None` if that is not in memory.
+    NeedsCoordinator { own_copy: Option<Option<Vec<u8>>> },
 }
 
 pub(super) struct Reads<E: NodeEnv> {
@@ -119,7 +127,7 @@ impl<E: NodeEnv> Reads<E> {
             postpone_failover(&mut get, wait, request.now);
         }
         if reply.to.route.is_linearizable() {
-            (get.quorum, get.mode, get.monotonic) = (QuorumSize::Quorum, QuorumMode::Strict, true);
+            ask_majority(&mut get);
         }
         let role = self.router.find_role(keyspace, (key.leaf, key.key), &replicas);
         match plan_read(&get, reply.to.route.order, &replicas, role) {
@@ -321,6 +329,23 @@ impl<E: NodeEnv> Reads<E> {
             })
         });
         true
+    }
+
+    pub(super) fn confirm_cached_copy(
+        &self,
+        target: &KeyTarget<'_, E>,
+        get: &GetRequest,
+    ) -> Result<Confirmation, RequestError> {
+        let is_fast = self.can_use_fast_path(get, target.reply);
+        let confirm = |copy: Option<&[u8]>| match is_fast
+            && self.try_fast_path(target, get, &[], copy)
+        {
+            true => Confirmation::Started { copy_bytes: copy.map_or(0, <[u8]>::len) },
+            false => Confirmation::NeedsCoordinator { own_copy: Some(copy.map(<[u8]>::to_vec)) },
+        };
+        let to = || self.router.find_coordinator(target.key);
+        let cached = self.use_cached_copy(target.keyspace, target.key, to, confirm)?;
+        Ok(cached.unwrap_or(Confirmation::NeedsCoordinator { own_copy: None }))
     }
 
     /// This node's copy of a key, if it is in memory. "Busy" if the core `to` has no room for it.

@@ -60,7 +60,9 @@ impl<E: NodeEnv> Replies<E> {
             Waiter::Task(id) => self.connections.tasks().complete(id, completion),
             Waiter::Key { batch, index } => {
                 let (result, acks) = match completion.result {
-                    Ok(Success::Read(found)) => (Ok(found), Some(completion.acks)),
+                    Ok(Success::Read(found) | Success::Confirmed(found)) => {
+                        (Ok(found), Some(completion.acks))
+                    }
                     Ok(_) => (Err(ErrorCode::Internal), None),
                     Err(error) => (Err(error.code), None),
                 };

@@ -22,17 +22,16 @@ impl ClientData {
     /// `value_bytes` are those of the value or mutation; 0 for a deletion.
     #[inline]
     pub fn record_write(&self, engine_key: &[u8], value_bytes: usize) {
-        add(&self.written_bytes, (to_user_key(engine_key).len() + value_bytes) as u64);
+        self.record_bytes(to_user_key(engine_key).len() + value_bytes);
     }
 
-    /// Records the writes of `incoming` that this replica lacked. The state of a typed value has
-    /// earlier mutations too, so only the change of its size counts.
     pub fn record_merge(&self, key: &[u8], own: Option<&ObjectRef<'_>>, incoming: &ObjectRef<'_>) {
-        let known = || own.into_iter().flat_map(ObjectRef::siblings);
-        for new in incoming.siblings().filter(|new| known().all(|old| old.dot != new.dot)) {
-            let state = known().find(|old| old.typed && new.typed).map_or(0, |old| old.value.len());
-            self.record_write(key, new.value.len().abs_diff(state));
-        }
+        self.record_bytes(measure_merge(key, own, incoming));
+    }
+
+    #[inline]
+    pub fn record_bytes(&self, bytes: usize) {
+        add(&self.written_bytes, bytes as u64);
     }
 
     pub fn snapshot(&self) -> ClientBytes {
@@ -42,6 +41,22 @@ impl ClientData {
     pub fn is_estimate_current(&self, stats: &EngineStats) -> bool {
         self.estimated_tables.get() == describe_tables(stats)
     }
+}
+
+/// The bytes of the writes of `incoming` that this replica lacked. The state of a typed value has
+/// earlier mutations too, so only the change of its size counts.
+pub(in crate::node::shard) fn measure_merge(
+    engine_key: &[u8],
+    own: Option<&ObjectRef<'_>>,
+    incoming: &ObjectRef<'_>,
+) -> usize {
+    let known = || own.into_iter().flat_map(ObjectRef::siblings);
+    let unknown = incoming.siblings().filter(|new| known().all(|old| old.dot != new.dot));
+    let bytes = unknown.map(|new| {
+        let state = known().find(|old| old.typed && new.typed).map_or(0, |old| old.value.len());
+        to_user_key(engine_key).len() + new.value.len().abs_diff(state)
+    });
+    bytes.sum()
 }
 
 /// Changes with every flush, and when data is dropped.

@@ -15,6 +15,8 @@ use crate::node::map::{Map, new_map};
 
 /// Further writes go to proposers, which queue and refuse them.
 const MAX_RUNNING: usize = 4096;
+/// Likewise a write whose object, times the number of running rounds, has more bytes.
+const MAX_RUNNING_BYTES: usize = 32 << 20;
 /// 40 KiB. A leaf that loses its mark only has another collision.
 const MARKS: usize = 1024;
 /// A prepare that no commit follows counts as a running round for so long.
@@ -51,8 +53,9 @@ impl Competition {
         }
     }
 
-    pub fn has_room(&self) -> bool {
-        self.running.borrow().len() < MAX_RUNNING
+    pub fn has_room(&self, object_bytes: usize) -> bool {
+        let running = self.running.borrow().len();
+        running < MAX_RUNNING && running * object_bytes <= MAX_RUNNING_BYTES
     }
 
     pub fn start_round(&self, id: RegisterId, ballot: Ballot, deadline: Nanos) {

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm::{CachedRead, Error};
+use coronet_lsm::{CachedRead, Error, ReadValue};
 use coronet_probe::{Mark, mark};
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::{KeyspaceId, ObjectRef, PartitionId};
@@ -49,7 +49,8 @@ pub(in crate::node::shard) fn is_slow_to_update(object: &[u8]) -> bool {
 type ObjectRead<'a> = Result<Option<&'a [u8]>, &'a Error>;
 
 /// Receives the engine key and the stored object. Returns the object that it wrote, or `None` if it
-/// wrote nothing. An empty object means that it deleted the key.
+/// wrote nothing. An empty object means that it deleted the key. After a
+/// [slow](is_slow_to_update) update the key is read again, so its object need not be returned.
 ///
 /// The store holds the updates that wait, so one that owned the store would keep it alive.
 pub(in crate::node::shard) type KeyUpdate<E> =
@@ -89,8 +90,8 @@ impl<E: NodeEnv> Job for LockedKey<E> {
         };
         loop {
             let read = match known.take() {
-                Some(read) => read,
-                None => tree.get_latest(&lock_key.1).await,
+                Some(read) => read.map(|stored| stored.map(ReadValue::Owned)),
+                None => tree.get_latest_shared(&lock_key.1).await,
             };
             if read.as_ref().is_ok_and(|it| it.as_deref().is_some_and(is_slow_to_update)) {
                 for _ in 0..YIELDS_BEFORE_SLOW_UPDATE {
@@ -253,18 +254,17 @@ impl<E: NodeEnv> Store<E> {
             return self.update_after_read(keyspace, key, None, Box::new(update));
         }
         let mut copy = self.key_locks.stored_copy.take();
-        let read = keyspace
-            .tree
-            .get_latest_cached(key, |stored| stored.map(|object| object.clone_into(&mut copy)))
-            .map(|read| match read {
-                CachedRead::Done(stored) => Some(stored.is_some()),
-                CachedRead::NeedsIo(_) => None,
-            });
+        let copy_unless_slow = |stored: Option<&[u8]>| {
+            let is_slow = stored.is_some_and(is_slow_to_update);
+            (!is_slow).then(|| stored.map(|object| object.clone_into(&mut copy)).is_some())
+        };
+        let read = keyspace.tree.get_latest_cached(key, copy_unless_slow).map(|read| match read {
+            CachedRead::Done(is_stored) => Some(is_stored),
+            CachedRead::NeedsIo(_) => None,
+        });
         match read {
-            Ok(Some(true)) if is_slow_to_update(&copy) => {
-                self.update_after_read(keyspace, key, None, Box::new(update));
-            }
-            Ok(Some(is_stored)) => drop(update(self, key, Ok(is_stored.then_some(&copy)))),
+            Ok(Some(None)) => self.update_after_read(keyspace, key, None, Box::new(update)),
+            Ok(Some(Some(is_stored))) => drop(update(self, key, Ok(is_stored.then_some(&copy)))),
             Ok(None) => self.update_after_read(keyspace, key, replacement, Box::new(update)),
             Err(error) => drop(update(self, key, Err(&error))),
         }
@@ -293,7 +293,7 @@ impl<E: NodeEnv> Store<E> {
     }
 
     /// Runs the queue of a key, up to the first update that is slow.
-    fn run_updates(&self, lock_key: &LockKey, mut read: Result<Option<Vec<u8>>, Error>) {
+    fn run_updates(&self, lock_key: &LockKey, mut read: Result<Option<ReadValue>, Error>) {
         while let Some(update) = self.key_locks.take_first_update(lock_key) {
             let stored = read.as_ref().map(Option::as_deref);
             let is_slow = stored.is_ok_and(|it| it.is_some_and(is_slow_to_update));
@@ -302,7 +302,7 @@ impl<E: NodeEnv> Store<E> {
                 return;
             }
             if let (Ok(stored), Some(object)) = (&mut read, written) {
-                *stored = Some(object).filter(|object| !object.is_empty());
+                *stored = Some(ReadValue::Owned(object)).filter(|object| !object.is_empty());
             }
         }
     }

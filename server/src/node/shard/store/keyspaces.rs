@@ -111,7 +111,7 @@ pub(in crate::node::shard) struct KeyspaceStamp {
     n: u8,
 }
 
-fn to_engine_id(id: KeyspaceId) -> coronet_lsm::KeyspaceId {
+pub(super) fn to_engine_id(id: KeyspaceId) -> coronet_lsm::KeyspaceId {
     coronet_lsm::KeyspaceId(id.0)
 }
 

@@ -8,7 +8,6 @@ use coronet_lsm::{Engine, Error, Keyspace, Options, ScanOptions, ScanRange, Sync
 use coronet_ring::causality::garbage::has_garbage;
 use coronet_ring::leaves::{LEAVES, leaf_of, sum_lasting_dots};
 use coronet_ring::migrate::convert_object;
-use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::{Expiry, KeyspaceId, ObjectRef, key_hash};
 
 use super::expiring::ExpiringKeyspaces;
@@ -133,8 +132,7 @@ impl<E: NodeEnv> Indexer<'_, E> {
                 self.expiring.record_write(&mut self.batch, keyspace, key);
             }
             if has_garbage(&object) {
-                let stamp =
-                    ObjectStamp { digest: hash_object(bytes), written: object.latest_hlc() };
+                let stamp = ObjectStamp::new(&object);
                 self.garbage.record_candidate(&mut self.batch, keyspace, key, stamp);
             }
             if self.batch.bytes() >= MAX_BATCH_BYTES {

@@ -41,6 +41,7 @@ mod sums;
 
 mod write;
 
+pub(super) use client_data::measure_merge;
 pub(super) use commits::{ClientAck, CommitWaiter, LoneVerdict, ReplicaWrite};
 pub(super) use dots::{KeyIssuer, NotApplied, WornKey, build_delta, is_worn};
 pub(super) use doubts::{Awaited, Doubts, OverdueDoubt};
@@ -56,7 +57,6 @@ pub(super) use reader::{
     to_leaf_mask,
 };
 pub(super) use registers::{RegisterId, RegisterUpdate};
-pub(super) use revisions::has_stored_value;
 pub(super) use sums::{ObjectWrite, TallyRef, weigh_object};
 pub(super) use write::{BatchOptions, UncommittedWrite};
 
@@ -173,7 +173,7 @@ impl<E: NodeEnv> Store<E> {
             key_locks: KeyLocks::new(),
             ingestions: Ingestions::new(),
             journal: Journal::default(),
-            registers: Registers::open(context, &engine).await,
+            registers: Registers::open(context, &engine, &incomplete).await?,
             leftovers: Leftovers::default(),
             quarantine: Quarantine::new(
                 context,
@@ -223,7 +223,7 @@ impl<E: NodeEnv> Store<E> {
     ) {
         self.upkeep.tick(self, now);
         self.keyspaces.tick();
-        self.competition().tick(now);
+        self.registers.tick(now);
         self.wal_watch.observe(self.engine.find_running_wal_io(), now);
         self.probe_watch.observe(self.context.env().find_running_disk_probe(), now);
         for line in self.engine.take_incidents() {

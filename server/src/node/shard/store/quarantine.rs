@@ -11,7 +11,6 @@ use std::rc::Rc;
 use coronet_lsm::{Engine, Error, Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Mark, mark};
 use coronet_ring::causality::garbage::has_garbage;
-use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::{ObjectRef, PartitionId};
 use coronet_text::format_count;
 
@@ -194,8 +193,7 @@ impl<E: NodeEnv> Quarantine<E> {
             while let Some((key, bytes)) = scan.entry() {
                 if let Some(object) = ObjectRef::decode(bytes).ok().filter(has_garbage) {
                     let mut batch = WriteBatch::new();
-                    let stamp =
-                        ObjectStamp { digest: hash_object(bytes), written: object.latest_hlc() };
+                    let stamp = ObjectStamp::new(&object);
                     self.garbage.record_candidate(&mut batch, keyspace.id, key, stamp);
                     drop(self.engine.write(&batch, SyncMode::Buffered)?);
                 }

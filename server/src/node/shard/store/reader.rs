@@ -6,7 +6,7 @@ use std::path::Path;
 use coronet_lsm::env::Nanos;
 use coronet_lsm::{
     CachedRead, Checkpoint, CompactionPolicy, Engine, EngineStats, Keyspace, LeafMask,
-    PrefetchedGroup, Result, Scan, ScanOptions, ScanRange, Seq,
+    PrefetchedGroup, ReadValue, Result, Scan, ScanOptions, ScanRange, Seq,
 };
 use coronet_probe::{Mark, mark};
 use coronet_ring::causality::replacement::Replacement;
@@ -141,6 +141,11 @@ impl<E: NodeEnv> TreeReader<E> {
         }
     }
 
+    /// Reads a key into the cache with its value, and returns that. `None` also after a failure.
+    pub async fn load_whole(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.0.get_latest(key).await.ok().flatten()
+    }
+
     pub fn reclaim_space(&self) -> impl Future<Output = Result<()>> {
         self.0.reclaim_space()
     }
@@ -180,8 +185,11 @@ impl<E: NodeEnv> TreeReader<E> {
         self.0.repeat_reads(repeat)
     }
 
-    pub(super) fn get_latest(&self, key: &[u8]) -> impl Future<Output = Result<Option<Vec<u8>>>> {
-        self.0.get_latest(key)
+    pub(super) fn get_latest_shared(
+        &self,
+        key: &[u8],
+    ) -> impl Future<Output = Result<Option<ReadValue>>> {
+        self.0.get_latest_shared(key)
     }
 
     pub fn multi_get_each(

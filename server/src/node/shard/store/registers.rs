@@ -6,6 +6,13 @@
 //! Invariant: no promise leaves this core before a ceiling above it is durable. A restart promises
 //! the ceilings. Each open [doubt](super::doubts) has a held register or a note, so it outlasts a restart.
 
+mod handover;
+mod id;
+mod recovery;
+mod short;
+
+pub(in crate::node::shard) use id::RegisterId;
+
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,34 +21,33 @@ use coronet_lsm::env::Nanos;
 use coronet_lsm::{
     CachedRead, Commit, Engine, Keyspace, KeyspaceOptions, ScanRange, Seq, SyncMode, WriteBatch,
 };
-use coronet_probe::{Bug, seeded};
+use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::consensus::Promises;
 use coronet_ring::leaves::LEAVES;
 use coronet_ring::rpc::ReplicaError;
 use coronet_ring::rpc::register::{Ballot, Content, Register, RegisterRef};
-use coronet_ring::rpc::step::{RegisterPage, StoreRole};
+use coronet_ring::rpc::step::StoreRole;
 use coronet_ring::{KeyspaceId, ObjectRef, PartitionId, Subpartition};
 use futures_util::lock::Mutex;
-use smallvec::SmallVec;
 
+use self::id::{CHANGE_SLOTS, to_change_slot};
+use self::short::{MAX_SHORT_AGE, SHORT_MARK, ShortProposals};
 use super::committed::CommittedBallots;
 use super::competition::Competition;
 use super::doubts::{DoubtChange, Doubts, name_key};
+use super::incomplete::IncompletePartitions;
 use super::keyspaces::{Keyspaces, OpenKeyspace};
 use super::write::UncommittedWrite;
 use crate::node::NodeEnv;
 use crate::node::map::{Map, new_map};
 use crate::node::message::MAX_RECORD_BYTES;
 use crate::node::shard::context::Context;
+use crate::node::shard::engine_key::{to_partition, to_user_key};
 use crate::node::shard::error::to_replica_error;
 
 pub(super) const REGISTERS: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(5);
 /// A partition's ceiling is written once in 16 million rounds.
 const CEILING_STEP: Ballot = 1 << 24;
-/// With 100 writes that wait for their sync, one promise in 40 waits for the write of another leaf.
-const CHANGE_SLOTS: usize = 16 * LEAVES;
-/// The last register of a page may exceed it.
-const MAX_PAGE_BYTES: usize = 1 << 20;
 
 type Result<T> = std::result::Result<T, ReplicaError>;
 
@@ -51,61 +57,6 @@ fn convert<T>(result: coronet_lsm::Result<T>) -> Result<T> {
 
 fn decode(stored: Option<&[u8]>) -> Result<Register> {
     stored.map_or_else(|| Some(Register::default()), Register::decode).ok_or(ReplicaError::Corrupt)
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(in crate::node::shard) struct RegisterId {
-    pub partition: PartitionId,
-    pub keyspace: KeyspaceId,
-    generation: u64,
-    leaf: u8,
-}
-
-impl RegisterId {
-    pub fn new<E: NodeEnv>(keyspace: &OpenKeyspace<E>, partition: PartitionId, key: &[u8]) -> Self {
-        Self::of_leaf(keyspace, Subpartition::of_key(partition, key))
-    }
-
-    pub fn of_leaf<E: NodeEnv>(keyspace: &OpenKeyspace<E>, leaf: Subpartition) -> Self {
-        let (partition, leaf) = (leaf.partition, leaf.first_leaf());
-        RegisterId { partition, keyspace: keyspace.id, generation: keyspace.generation, leaf }
-    }
-
-    pub fn is_dropped<E: NodeEnv>(self, keyspaces: &Keyspaces<E>) -> bool {
-        keyspaces.is_dropped(self.keyspace)
-            || keyspaces.get(self.keyspace).is_some_and(|it| it.generation > self.generation)
-    }
-
-    /// The first register of the partition, and the place of this one.
-    pub(super) fn split_leaf(self) -> (Self, usize) {
-        (RegisterId { leaf: 0, ..self }, self.leaf.into())
-    }
-
-    pub(super) fn to_slot(self) -> usize {
-        to_change_slot(self.partition, self.leaf)
-    }
-
-    fn encode_note(self, name: u64) -> SmallVec<u8, 23> {
-        self.encode().into_iter().chain(name.to_be_bytes()).collect()
-    }
-
-    fn encode(self) -> [u8; 15] {
-        let mut key = [self.leaf; 15];
-        key[..2].copy_from_slice(&self.partition.0.to_be_bytes());
-        key[2..6].copy_from_slice(&self.keyspace.0.to_be_bytes());
-        key[6..14].copy_from_slice(&self.generation.to_be_bytes());
-        key
-    }
-
-    fn decode(key: &[u8]) -> Option<Self> {
-        let mut reader = coronet_ring::bytes::Reader::new(key);
-        Some(RegisterId {
-            partition: PartitionId(u16::from_be_bytes(reader.array()?)),
-            keyspace: KeyspaceId(u32::from_be_bytes(reader.array()?)),
-            generation: u64::from_be_bytes(reader.array()?),
-            leaf: reader.u8()?,
-        })
-    }
 }
 
 /// A step that changes a register.
@@ -118,6 +69,8 @@ pub(in crate::node::shard) struct RegisterUpdate<'a> {
     name: u64,
     /// A release that only ends a doubt, because a later round may have written the register.
     is_overtaken: bool,
+    /// The proposal is a [difference](short).
+    is_short: bool,
 }
 
 impl<'a> RegisterUpdate<'a> {
@@ -128,6 +81,7 @@ impl<'a> RegisterUpdate<'a> {
             role,
             name: name_key(id.keyspace, register.key),
             is_overtaken: false,
+            is_short: false,
         }
     }
 
@@ -164,6 +118,7 @@ pub(in crate::node::shard) struct Registers<E: NodeEnv> {
     /// By [slot](to_change_slot), the last write that a promise must await: of a register, a copy or a ceiling.
     last_changes: Box<[Cell<Seq>; CHANGE_SLOTS]>,
     open: RefCell<Map<RegisterId, Open>>,
+    short: ShortProposals,
     committed: CommittedBallots,
     doubts: Doubts,
     competition: Competition,
@@ -172,7 +127,11 @@ pub(in crate::node::shard) struct Registers<E: NodeEnv> {
 }
 
 impl<E: NodeEnv> Registers<E> {
-    pub(super) async fn open(context: &Rc<Context<E>>, engine: &Engine<E>) -> Self {
+    pub(super) async fn open(
+        context: &Rc<Context<E>>,
+        engine: &Engine<E>,
+        incomplete: &IncompletePartitions<E>,
+    ) -> coronet_lsm::Result<Self> {
         let tree = engine.keyspace(REGISTERS).map_or_else(|_| OnceCell::new(), OnceCell::from);
         let mut promises = Promises::default();
         if let Some(tree) = tree.get() {
@@ -190,53 +149,19 @@ impl<E: NodeEnv> Registers<E> {
             writes: vec![Cell::new(0); LEAVES],
             last_changes: Box::new(std::array::from_fn(|_| Cell::new(Seq(0)))),
             open: RefCell::new(new_map()),
+            short: ShortProposals::default(),
             committed: CommittedBallots::new(),
             doubts: Doubts::new(),
             competition: Competition::new(),
             batch: Cell::default(),
         };
-        // A partition with a damaged register becomes incomplete, and then answers no read anyway.
-        let mut partitions = context.own_partitions();
-        while registers.has_tree()
-            && !partitions.is_empty()
-            && registers.find_open(&mut partitions.start).await.is_err()
-        {
-            partitions.start += 1;
-        }
-        registers
+        registers.recover(incomplete).await.map(|()| registers)
     }
 
-    /// Finds the proposals and notes of earlier processes, from the partition on that it has reached.
-    async fn find_open(&self, partition: &mut u16) -> Result<()> {
-        let range = ScanRange { start: partition.to_be_bytes().to_vec(), ..ScanRange::default() };
-        let (mut scan, now) = (convert(self.tree()?.scan(range).await)?, self.context.env().now());
-        while let Some((key, value)) = scan.entry() {
-            let (id, register) = RegisterId::decode(key)
-                .zip(RegisterRef::decode(value))
-                .ok_or(ReplicaError::Corrupt)?;
-            *partition = id.partition.0;
-            if register.content() == Content::Committed {
-                self.committed.record(id, Some(register));
-            } else {
-                let name = name_key(id.keyspace, register.key);
-                let change = match register.content() {
-                    _ if seeded(Bug::RestartEndsDoubt) => None,
-                    Content::Held { cycle, .. } => Some(DoubtChange::Held(cycle)),
-                    Content::Noted => Some(DoubtChange::Noted),
-                    _ => None,
-                };
-                change.into_iter().for_each(|it| {
-                    self.doubts.raise((name, register.ballot), (id, register.key), it, now)
-                });
-                if register.find_proposal().is_some() {
-                    self.open
-                        .borrow_mut()
-                        .insert(id, Open { since: now, held: register.is_held().then_some(name) });
-                }
-            }
-            convert(scan.advance().await)?;
-        }
-        Ok(())
+    pub(super) fn tick(&self, now: Nanos) {
+        self.competition.tick(now);
+        // After a failure, the next tick tries again.
+        let _ = self.store_whole(|_, since| now.since(since) >= MAX_SHORT_AGE);
     }
 
     #[inline(always)]
@@ -325,13 +250,16 @@ impl<E: NodeEnv> Registers<E> {
     /// The register, if it is in memory and [durable](Self::is_durable).
     pub fn find_durable(&self, id: RegisterId) -> Option<Register> {
         self.is_durable(id).then_some(())?;
-        self.read_cached(id, decode)?.ok()
+        self.read_cached(id)
     }
 
     /// `None` unless the register is in memory. Includes a write that is not durable yet.
-    fn read_cached<T>(&self, id: RegisterId, read: impl FnOnce(Option<&[u8]>) -> T) -> Option<T> {
-        match self.tree.get()?.get_latest_cached(&id.encode(), read).ok()? {
-            CachedRead::Done(result) => Some(result),
+    fn read_cached(&self, id: RegisterId) -> Option<Register> {
+        if let Some(whole) = self.short.find(id) {
+            return Some(Register::clone(&whole));
+        }
+        match self.tree.get()?.get_latest_cached(&id.encode(), decode).ok()? {
+            CachedRead::Done(register) => register.ok(),
             CachedRead::NeedsIo(_) => None,
         }
     }
@@ -339,7 +267,16 @@ impl<E: NodeEnv> Registers<E> {
     /// [`Self::read_cached`] for a direct round, which does not need the key of a committed register.
     pub fn find_latest(&self, id: RegisterId) -> Option<Register> {
         let known = self.committed.find(id).map(Register::new_bare);
-        known.or_else(|| self.read_cached(id, decode)?.ok())
+        known.or_else(|| self.read_cached(id))
+    }
+
+    /// The register, if it has a proposal of this ballot that has arrived as a difference.
+    pub fn find_expanded(&self, id: RegisterId, ballot: Ballot) -> Option<Rc<Register>> {
+        self.short.find(id).filter(|whole| whole.ballot == ballot)
+    }
+
+    fn find_ballot(&self, id: RegisterId) -> Option<Ballot> {
+        self.short.find(id).map(|it| it.ballot).or_else(|| Some(self.find_latest(id)?.ballot))
     }
 
     pub(super) async fn load(&self, id: RegisterId) -> Result<()> {
@@ -351,6 +288,9 @@ impl<E: NodeEnv> Registers<E> {
 
     /// Includes a write that is not durable yet.
     pub async fn read(&self, id: RegisterId) -> Result<Register> {
+        if let Some(whole) = self.short.find(id) {
+            return Ok(Register::clone(&whole));
+        }
         decode(convert(self.tree()?.get_latest(&id.encode()).await)?.as_deref())
     }
 
@@ -378,7 +318,7 @@ impl<E: NodeEnv> Registers<E> {
             && !self
                 .promise(id.keyspace, Subpartition::of_key(id.partition, register.key), ballot)
                 .is_ok_and(|promised| promised <= ballot)
-            && self.find_latest(id).is_none_or(|it| it.ballot > ballot);
+            && self.find_ballot(id).is_none_or(|stored| stored > ballot);
         RegisterUpdate { is_overtaken, ..RegisterUpdate::new(id, register, role) }
     }
 
@@ -387,10 +327,9 @@ impl<E: NodeEnv> Registers<E> {
         let mut batch = self.batch.take();
         batch.clear();
         self.stage(&mut batch, update);
-        if register
-            .find_proposal()
-            .is_none_or(|it| ObjectRef::skim(it).is_ok_and(|it| it.is_deleted()))
-        {
+        let is_deletion =
+            |it| !update.is_short && ObjectRef::skim(it).is_ok_and(|it| it.is_deleted());
+        if register.find_proposal().is_none_or(is_deletion) {
             batch.accept_when_full();
         }
         let commit = convert(self.tree()?.write(&batch, SyncMode::Durable))?;
@@ -402,13 +341,80 @@ impl<E: NodeEnv> Registers<E> {
         Ok(UncommittedWrite::durable(commit))
     }
 
+    /// [`Self::write`] for a proposal that is the difference of `object` from the present copy.
+    pub fn write_short(
+        &self,
+        update: &RegisterUpdate<'_>,
+        object: Vec<u8>,
+    ) -> Result<UncommittedWrite> {
+        let is_deletion = ObjectRef::skim(&object).is_ok_and(|it| it.is_deleted());
+        let whole = update.register.to_register().with_proposal(object);
+        if is_deletion || !self.short.has_room() {
+            return self.write(&RegisterUpdate { register: whole.encode().decode(), ..*update });
+        }
+        let written = self.write(&RegisterUpdate { is_short: true, ..*update })?;
+        self.short.insert(update.id, whole, self.context.env().now());
+        Ok(written)
+    }
+
+    /// Call before the copy of a key changes. `update` is written together with the copy.
+    #[inline(always)]
+    pub(super) fn release_base(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        engine_key: &[u8],
+        update: Option<&RegisterUpdate<'_>>,
+    ) -> coronet_lsm::Result<()> {
+        if self.short.is_empty() || update.is_some_and(|it| !it.is_overtaken) {
+            return Ok(());
+        }
+        self.release_key(keyspace, engine_key)
+    }
+
+    #[inline(never)]
+    fn release_key(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        engine_key: &[u8],
+    ) -> coronet_lsm::Result<()> {
+        let key = to_user_key(engine_key);
+        let id = RegisterId::new(keyspace, to_partition(engine_key), key);
+        match self.short.find(id).filter(|it| it.key == key && !seeded(Bug::ShortProposalLosesBase))
+        {
+            Some(whole) => self.replace_short(id, &whole),
+            None => Ok(()),
+        }
+    }
+
+    /// Stores the selected short registers whole. `is_selected` also gets the time of their write.
+    fn store_whole(
+        &self,
+        is_selected: impl Fn(RegisterId, Nanos) -> bool,
+    ) -> coronet_lsm::Result<()> {
+        let selected = self.short.list(is_selected).into_iter();
+        let mut selected = selected.filter_map(|id| Some((id, self.short.find(id)?)));
+        selected.try_for_each(|(id, whole)| self.replace_short(id, &whole))
+    }
+
+    fn replace_short(&self, id: RegisterId, whole: &Register) -> coronet_lsm::Result<()> {
+        let mut batch = new_batch();
+        batch.put(&id.encode(), whole.encode().decode().as_bytes());
+        batch.accept_when_full();
+        drop(self.engine.write(&batch, SyncMode::Durable)?);
+        mark(Mark::ShortProposalStoredWhole);
+        self.short.remove(id);
+        Ok(())
+    }
+
     /// A full disk takes the steps that let a stored proposal or a doubt end.
     pub(super) fn stage(&self, batch: &mut WriteBatch, update: &RegisterUpdate<'_>) {
-        let RegisterUpdate { id, register, role, name, is_overtaken } = *update;
+        let RegisterUpdate { id, register, role, name, is_overtaken, is_short } = *update;
         let all = self.open.borrow();
         let open = all.get(&id);
         batch.in_keyspace(REGISTERS);
-        if !is_overtaken {
+        if is_short {
+            batch.put(&id.encode(), &[&[SHORT_MARK], register.as_bytes()].concat());
+        } else if !is_overtaken {
             batch.put(&id.encode(), register.as_bytes());
         }
         if let Some(displaced) = update.find_displaced(open) {
@@ -434,11 +440,12 @@ impl<E: NodeEnv> Registers<E> {
 
     /// Follows the write of a [staged](Self::stage) update.
     pub(super) fn record_write(&self, update: &RegisterUpdate<'_>, commit: &Commit) {
-        let RegisterUpdate { id, register, role, name, is_overtaken } = *update;
+        let RegisterUpdate { id, register, role, name, is_overtaken, .. } = *update;
         let now = self.context.env().now();
         if !is_overtaken {
             self.writes[usize::from(id.leaf)].update(|count| count + 1);
             self.committed.record(id, Some(register));
+            self.short.remove(id);
             let before = match register.find_proposal() {
                 Some(_) => self
                     .open
@@ -498,6 +505,7 @@ impl<E: NodeEnv> Registers<E> {
 
     pub fn mark_closed(&self, id: RegisterId) {
         self.open.borrow_mut().remove(&id);
+        self.short.remove(id);
     }
 
     /// The registers that have been open for `age`, which then counts again.
@@ -528,68 +536,6 @@ impl<E: NodeEnv> Registers<E> {
         }
         Ok(())
     }
-
-    /// Has all promises and registers from before the call.
-    pub async fn list(
-        &self,
-        keyspace: &OpenKeyspace<E>,
-        partition: PartitionId,
-        leaf: u8,
-    ) -> Result<RegisterPage> {
-        self.competition.record_listing(partition);
-        let mut page = RegisterPage::default();
-        if let Some(tree) = self.tree.get() {
-            convert(self.engine.sync_wal().await)?;
-            let start = RegisterId { leaf, ..RegisterId::new(keyspace, partition, &[]) }.encode();
-            let range = ScanRange { start: start.to_vec(), ..ScanRange::prefix(&start[..14]) };
-            let mut scan = convert(tree.scan(range).await)?;
-            let mut bytes = 0;
-            while let Some((key, value)) = convert(scan.next().await)? {
-                // A page ends only before a register, which precedes the notes of its leaf.
-                if bytes >= MAX_PAGE_BYTES && key.len() == start.len() {
-                    page.next = RegisterId::decode(&key).ok_or(ReplicaError::Corrupt)?.leaf;
-                    break;
-                }
-                bytes += value.len();
-                page.registers.push(decode(Some(&value))?);
-            }
-        }
-        page.highest = self.highest_ballot();
-        Ok(page)
-    }
-
-    /// Durably takes over a page of another replica.
-    pub async fn adopt(
-        &self,
-        keyspace: &OpenKeyspace<E>,
-        partition: PartitionId,
-        page: RegisterPage,
-    ) -> Result<()> {
-        self.create_tree().await?;
-        self.raise_ceiling(partition, page.highest)?;
-        self.promises.borrow_mut().raise_floor(partition, page.highest);
-        for register in page.registers {
-            let id = RegisterId::new(keyspace, partition, &register.key);
-            if register.content == Content::Noted {
-                self.write_note(id, &register.key, register.ballot)?;
-            } else if self.read_for_update(id).await?.ballot < register.ballot {
-                drop(self.write(&RegisterUpdate::new(
-                    id,
-                    register.encode().decode(),
-                    StoreRole::Vote,
-                ))?);
-            } else if matches!(register.content, Content::Held { .. }) {
-                // The newer register need not have its object.
-                self.write_note(id, &register.key, register.ballot)?;
-            }
-        }
-        convert(self.engine.sync_wal().await)
-    }
-}
-
-#[inline]
-fn to_change_slot(partition: PartitionId, leaf: u8) -> usize {
-    (usize::from(partition.0) * LEAVES + usize::from(leaf)) % CHANGE_SLOTS
 }
 
 fn stage_note(batch: &mut WriteBatch, id: RegisterId, key: &[u8], ballot: Ballot) {
@@ -601,22 +547,4 @@ fn new_batch() -> WriteBatch {
     let mut batch = WriteBatch::new();
     batch.in_keyspace(REGISTERS);
     batch
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fixed_bytes::pin_bytes;
-
-    #[test]
-    fn key_has_fixed_bytes() {
-        let id = RegisterId {
-            partition: PartitionId(1),
-            keyspace: KeyspaceId(2),
-            generation: 3,
-            leaf: 4,
-        };
-        assert_eq!(RegisterId::decode(&pin_bytes("register.key", &id.encode())), Some(id));
-        pin_bytes("register.keyspace", &REGISTERS.0.to_le_bytes());
-    }
 }

@@ -17,7 +17,7 @@ pub(super) use log::REPAIR_LOG;
 pub(in crate::node::shard) use tallies::TallyRef;
 pub(super) use upkeep::Upkeep;
 
-use coronet_lsm::{Commit, Keyspace, Millis, SummedPut, SyncMode, WriteBatch};
+use coronet_lsm::{Commit, Keyspace, Millis, SharedBytes, SummedPut, SyncMode, WriteBatch};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::tally::SumChange;
 use coronet_ring::leaves::{Contribution, LEAVES, LeafSums, TRANSIENT_GROUPS, leaf_of};
@@ -25,8 +25,8 @@ use coronet_ring::{Expiry, ObjectRef, PartitionId, key_hash};
 
 use super::keyspaces::OpenKeyspace;
 use super::reader::EngineReader;
-use super::revisions::has_stored_value;
 use crate::node::NodeEnv;
+use crate::node::differences::has_stored_value;
 use crate::node::shard::engine_key::{to_partition, to_user_key};
 use tallies::SumsId;
 
@@ -45,6 +45,8 @@ pub(in crate::node::shard) struct ObjectWrite<'a> {
     pub has_stored_value: bool,
     /// `bytes` decoded, if the caller has that.
     pub decoded: Option<&'a ObjectRef<'a>>,
+    /// The memory of `bytes`, if the engine may keep it.
+    pub owner: Option<&'a SharedBytes>,
 }
 
 impl<'a> ObjectWrite<'a> {
@@ -69,7 +71,15 @@ impl<'a> ObjectWrite<'a> {
         let key_hash = key_hash(to_user_key(key));
         let stored_sum = stored.map(|it| weigh_object(engine, key_hash, it)).unwrap_or_default();
         let has_stored_value = stored.is_some_and(|it| has_stored_value(bytes, it));
-        ObjectWrite { key, key_hash, bytes, stored_sum, has_stored_value, decoded: None }
+        ObjectWrite {
+            key,
+            key_hash,
+            bytes,
+            stored_sum,
+            has_stored_value,
+            decoded: None,
+            owner: None,
+        }
     }
 
     #[inline]
@@ -199,6 +209,7 @@ impl<E: NodeEnv> OpenKeyspace<E> {
         stage_delta(batch, to_partition(key), change.leaf, change.delta);
         let expiry = self.find_expiry(object).filter(|_| !bytes.is_empty());
         match expiry {
+            _ if batch.has_revisions() => batch.put_shared(key, (bytes, write.owner), expiry),
             Some(at) => batch.put_until(key, bytes, at),
             None if bytes.is_empty() => batch.delete(key),
             None => batch.put(key, bytes),

@@ -9,7 +9,6 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::anti_entropy::tally::SumChange;
 use coronet_ring::causality::garbage::has_garbage;
 use coronet_ring::feed::is_copy_logged;
-use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::{Actor, Expiry, Hlc, NodeId, ObjectRef, PartitionId};
 
 use super::Store;
@@ -64,6 +63,7 @@ impl<E: NodeEnv> Store<E> {
         options: BatchOptions<'_>,
     ) -> Result<UncommittedWrite> {
         let ObjectWrite { key, bytes: object, .. } = write;
+        self.registers.release_base(keyspace, key, options.register)?;
         let batch = &mut *self.batch.borrow_mut();
         batch.clear();
         if options.logging == Logging::Logged {
@@ -159,20 +159,20 @@ impl<E: NodeEnv> Store<E> {
         change: &SumChange<'_>,
     ) -> Option<Millis> {
         let ObjectWrite { key, bytes, .. } = write;
-        let expiry = keyspace.stage_entry(batch, write, object, change);
-        if self.needs_expiry_marker(keyspace, object) {
-            self.expiring.record_write(batch, keyspace.id, key);
-        }
-        if !bytes.is_empty() && has_garbage(object) {
-            let stamp = ObjectStamp { digest: hash_object(bytes), written: object.latest_hlc() };
-            self.garbage.record_candidate(batch, keyspace.id, key, stamp);
-        }
-        self.record_object(keyspace, write);
         if bytes.len() >= WriteBatch::MIN_REVISION_BYTES
             && let Some(mark) = choose_mark(write, object)
         {
             mark(batch);
         }
+        let expiry = keyspace.stage_entry(batch, write, object, change);
+        if self.needs_expiry_marker(keyspace, object) {
+            self.expiring.record_write(batch, keyspace.id, key);
+        }
+        if !bytes.is_empty() && has_garbage(object) {
+            let stamp = ObjectStamp::new(object);
+            self.garbage.record_candidate(batch, keyspace.id, key, stamp);
+        }
+        self.record_object(keyspace, write);
         if object.is_deleted() {
             batch.accept_when_full();
         }
@@ -273,6 +273,7 @@ impl<E: NodeEnv> Store<E> {
             self.engine.write(&batch, SyncMode::Buffered).map(drop).ok()?;
             return None;
         };
+        self.registers.release_base(keyspace, key, None).ok()?;
         let dots = due.list_collected_dots(&stripped);
         self.collected.record_dots(&mut batch, candidate.partition, dots, records.is_some());
         let DueObject { bytes: stored, object, .. } = due;
@@ -363,6 +364,7 @@ impl<E: NodeEnv> Store<E> {
         key: &[u8],
         object: &[u8],
     ) -> Result<Commit> {
+        self.registers.release_base(keyspace, key, None)?;
         // The next dot of an actor covers its earlier ones, so it would replace the forgotten
         // writes.
         if has_dot_of(object, self.dots.actors().get(partition)) {

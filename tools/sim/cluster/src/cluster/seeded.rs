@@ -75,7 +75,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::IncompleteReplicaCompares,
     ];
     let of_conditions = Bug::ReadIgnoresProposal..=Bug::ScriptRunsTwice;
-    let of_direct_rounds = Bug::ProposalPassesCopy..=Bug::DirectAttemptForgotten;
+    let of_direct_rounds = Bug::ProposalPassesCopy..=Bug::ExpiredBaseLost;
     Bug::ALL.iter().copied().filter(move |bug| {
         !others.contains(bug) && !of_conditions.contains(bug) && !of_direct_rounds.contains(bug)
     })

@@ -63,7 +63,7 @@ impl<E: NodeEnv> Acceptor<E> {
         let hold = || -> Result<_, ReplicaError> {
             let is_promised = fits && self.promise(register.ballot)? < register.ballot;
             is_promised
-                .then(|| registers.write(&RegisterUpdate::new(id, register, StoreRole::Vote)))
+                .then(|| self.write_register(&RegisterUpdate::new(id, register, StoreRole::Vote)))
                 .transpose()
         };
         match hold() {

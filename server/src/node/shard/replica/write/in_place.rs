@@ -1,6 +1,6 @@
 //! Stores an incoming object unchanged, if a merge would do the same and that is known without a read.
 
-use coronet_lsm::CachedRead;
+use coronet_lsm::{CachedRead, SharedBytes};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::causality::merge::{is_replaced_by, merge_decoded};
 use coronet_ring::causality::replacement::Base;
@@ -9,10 +9,11 @@ use coronet_ring::rpc::Durability;
 use coronet_ring::{MergeOutcome, ObjectRef, key_hash};
 
 use crate::node::NodeEnv;
+use crate::node::differences::has_stored_value;
 use crate::node::shard::engine_key::to_user_key;
 use crate::node::shard::store::{
-    BatchOptions, ObjectWrite, OpenKeyspace, RegisterUpdate, Store, UncommittedWrite,
-    has_stored_value, is_worn, weigh_object,
+    BatchOptions, ObjectWrite, OpenKeyspace, RegisterUpdate, Store, UncommittedWrite, is_worn,
+    weigh_object,
 };
 
 /// The object of a record or a commit that has passed its checks.
@@ -20,6 +21,8 @@ pub(in crate::node::shard::replica) struct IncomingCopy<'a, E: NodeEnv> {
     pub keyspace: &'a OpenKeyspace<E>,
     pub engine_key: &'a [u8],
     pub object: &'a [u8],
+    /// See [`ObjectWrite::owner`].
+    pub owner: Option<&'a SharedBytes>,
     pub base: Option<Base>,
     pub durability: Durability,
     /// That of a commit, which shares the batch of the object.
@@ -30,8 +33,15 @@ impl<E: NodeEnv> IncomingCopy<'_, E> {
     /// `None` if nothing was written.
     #[inline(always)]
     pub fn store_in_place(&self, store: &Store<E>) -> Option<UncommittedWrite> {
-        let IncomingCopy { keyspace, engine_key: key, object: bytes, base, durability, register } =
-            *self;
+        let IncomingCopy {
+            keyspace,
+            engine_key: key,
+            object: bytes,
+            owner,
+            base,
+            durability,
+            register,
+        } = *self;
         let object = ObjectRef::decode(bytes).ok()?;
         let sibling = object.find_only_sibling()?;
         if is_worn(bytes)
@@ -74,6 +84,7 @@ impl<E: NodeEnv> IncomingCopy<'_, E> {
             stored_sum,
             has_stored_value: has_value,
             decoded: Some(&object),
+            owner,
         };
         let written = store.write_object(keyspace, write, options).ok()?;
         keyspace.client_data.record_write(key, sibling.value.len().abs_diff(old_state_bytes));

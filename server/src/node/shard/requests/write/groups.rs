@@ -262,20 +262,25 @@ impl<E: NodeEnv> Writes<E> {
         let applied =
             local.encode_context((&removal, &group.last), issuing, &mut scratch.context).ok()?;
         let (task, reply) = self.connections.tasks().open(&last.reply);
+        if entry.stored.is_some_and(is_slow_to_update) {
+            scratch.object.shrink_to_fit();
+            scratch.shared = Some(std::mem::take(&mut scratch.object).into());
+        }
         let is_started = match issuing {
             Issuing::OnlyCopy => local.store_only_copy(scratch, applied, &reply).is_ok(),
             _ => local
                 .store_object(scratch)
                 .map(|written| {
                     let rpc_id = self.queue_commit(written, to_partition(entry.key));
-                    let delta = build_delta(write.kind(), entry.stored, &scratch.object);
-                    let object = scratch.object.clone();
+                    let object = scratch.shared.as_deref().unwrap_or(&scratch.object).clone();
+                    let delta = build_delta(write.kind(), entry.stored, &object);
                     let operation =
                         scratch.to_operation(applied, (object, delta), &write.options, rpc_id);
                     self.coordinate_member(last, reply.clone(), entry.key, operation);
                 })
                 .is_ok(),
         };
+        scratch.shared = None;
         if !is_started {
             self.connections.tasks().cancel(task);
             return None;

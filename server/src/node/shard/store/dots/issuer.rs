@@ -1,7 +1,6 @@
 //! Applies a write that a coordinator has sent: with the copies of other replicas, as a repetition,
 //! or as the second step of a blind write.
 
-use coronet_lsm::encode_difference;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::merge::merge_all;
 use coronet_ring::causality::repetition::{
@@ -21,12 +20,10 @@ use coronet_ring::{CausalContext, ObjectRef, key_hash};
 use super::Dots;
 use super::wear::{WornKey, is_worn};
 use crate::node::NodeEnv;
+use crate::node::differences::encode_delta;
 use crate::node::shard::engine_key::{StoredEntry, to_partition, to_user_key};
 use crate::node::shard::store::key_locks::is_slow_to_update;
 use crate::node::shard::store::keyspaces::OpenKeyspace;
-
-/// A smaller saving of a delta is not worth the extra round trip to a replica that lacks the base.
-const MIN_SAVED_BYTES: usize = 1024;
 
 /// Why a replica does not apply a client's write.
 pub(in crate::node::shard) enum NotApplied {
@@ -259,15 +256,12 @@ impl<E: NodeEnv> Dots<E> {
     }
 }
 
-/// Only a mutation is known to leave most of the stored object unchanged.
 pub(in crate::node::shard) fn build_delta(
     kind: WriteKind,
     stored: Option<&[u8]>,
     object: &[u8],
 ) -> Option<Vec<u8>> {
-    let base = stored.filter(|base| kind.is_mutation() && base.len() >= MIN_SAVED_BYTES)?;
-    Some(encode_difference(base, object))
-        .filter(|delta| delta.len() + MIN_SAVED_BYTES <= object.len())
+    encode_delta(stored.filter(|_| kind.is_mutation())?, object)
 }
 
 /// The repair of a large value waits in the queue of its key. A removal that passes it would not

@@ -21,9 +21,14 @@ pub(in crate::node::shard::store) struct DueObject<'a> {
 impl DueObject<'_> {
     /// Records the object as a candidate of the current cycle.
     fn renew_candidate<E: NodeEnv>(&self, index: &GarbageIndex<E>, batch: &mut WriteBatch) {
-        let stamp =
-            ObjectStamp { digest: hash_object(self.bytes), written: self.object.latest_hlc() };
+        let stamp = ObjectStamp::new(&self.object);
         index.record_candidate(batch, self.candidate.keyspace, self.engine_key, stamp);
+    }
+
+    /// Releases up to 0.3.0 have hashed all of each object.
+    fn is_unchanged(&self) -> bool {
+        let digest = self.candidate.digest;
+        digest == ObjectStamp::new(&self.object).digest || digest == hash_object(self.bytes)
     }
 
     /// The object to store instead, empty if nothing is left; `None` if it stays as it is.
@@ -37,7 +42,7 @@ impl DueObject<'_> {
         if seeded(Bug::RewrittenKeyCollected) {
             return Some(Vec::new());
         }
-        let is_unchanged = hash_object(self.bytes) == self.candidate.digest;
+        let is_unchanged = self.is_unchanged();
         // A stale node may mutate its old state, which then has a dot that is no ghost.
         if has_stale_nodes && self.object.siblings().any(|sibling| sibling.typed) {
             if is_unchanged {
@@ -59,7 +64,7 @@ impl DueObject<'_> {
     /// The dots of which no trace may be left, now or once the values expire. The others of a
     /// changed object can be recent.
     pub fn list_collected_dots(&self, stripped: &[u8]) -> Vec<Dot> {
-        let is_unchanged = hash_object(self.bytes) == self.candidate.digest;
+        let is_unchanged = self.is_unchanged();
         let left = ObjectRef::decode(stripped).unwrap_or_default().context();
         let dots = self.object.vector_entries().chain(self.object.dot_entries());
         dots.filter(|dot| is_unchanged || !left.contains(*dot)).collect()

@@ -15,8 +15,8 @@ use coronet_lsm::{
 };
 use coronet_ring::bytes::Reader;
 use coronet_ring::causality::retired::WornKeys;
-use coronet_ring::rpc::listing::{KeyDigest, LeafKeysPage};
-use coronet_ring::{Cycle, Hlc, Horizon, KeyspaceId, PartitionId};
+use coronet_ring::rpc::listing::{KeyDigest, LeafKeysPage, hash_object};
+use coronet_ring::{Cycle, Hlc, Horizon, KeyspaceId, ObjectRef, PartitionId};
 
 use crate::node::NodeEnv;
 use coronet_ring::rpc::inventory::GarbagePlaces;
@@ -28,6 +28,8 @@ const MAX_PAGE_BYTES: usize = 16 << 10;
 /// An inventory ends with the partition in which it reaches 16 places: work for as many sessions
 /// as run at once.
 const MAX_PAGE_PLACES: usize = 16;
+/// A larger object is identified by its head, so that a small write of it hashes little.
+const MAX_HASHED_BYTES: usize = 16 << 10;
 
 /// An object that had garbage when it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +48,15 @@ pub(in crate::node::shard::store) struct ObjectStamp {
     pub digest: u64,
     /// The newest timestamp of its siblings.
     pub written: Hlc,
+}
+
+impl ObjectStamp {
+    pub fn new(object: &ObjectRef<'_>) -> Self {
+        let bytes = object.as_bytes();
+        let is_large = bytes.len() > MAX_HASHED_BYTES;
+        let digest = if is_large { object.hash_head() } else { hash_object(bytes) };
+        ObjectStamp { digest, written: object.latest_hlc() }
+    }
 }
 
 impl Candidate {
