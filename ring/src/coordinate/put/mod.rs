@@ -154,7 +154,9 @@ impl PutCoordinator {
             Reply::Refused(ReplicaError::Busy) if self.can_repeat_second_step(at) => {
                 self.postpone_second_step(at, now, effects);
             }
-            Reply::Refused(ReplicaError::Busy) if self.needs_busy_issuer(at) => {
+            Reply::Refused(ReplicaError::Busy)
+                if self.needs_busy_issuer(at) && !self.can_hide_second_step(at) =>
+            {
                 self.was_busy = true;
                 self.send_apply(now, effects);
                 self.slots[at].state = SlotState::Unsent;
@@ -176,7 +178,7 @@ impl PutCoordinator {
             Reply::Refused(error) => {
                 self.was_busy |= error == ReplicaError::Busy;
                 self.was_full |= error == ReplicaError::DiskFull;
-                self.replace_node(at, false, now, effects);
+                self.replace_node(at, self.can_hide_second_step(at), now, effects);
             }
             // Of an earlier round, or no reply to a write.
             _ => {}
@@ -275,6 +277,13 @@ impl PutCoordinator {
         is_needed && self.is_quorum(SlotState::is_usable) && self.slots.find_unsent().is_some()
     }
 
+    /// Whether a refusal may answer the object of the first step, so that the node can still apply a
+    /// second step that nobody would recognize.
+    fn can_hide_second_step(&self, at: usize) -> bool {
+        matches!(self.round, Round::SecondStep { has_token: false, .. })
+            && self.slots[at].is_in_doubt()
+    }
+
     fn is_first_plain_attempt(&self) -> bool {
         self.round == Round::FirstStep
             && self.preface.repetition.is_none()
@@ -331,7 +340,13 @@ impl PutCoordinator {
         let mut preface = self.preface.clone();
         if self.maybe_applied {
             // Another issuing replica may have applied the write.
-            debug_assert!(self.has_token(), "a write without a token could get two dots");
+            // For a second step the flag is always set, because the first one is applied.
+            let is_refused =
+                matches!(self.round, Round::SecondStep { .. }) && !self.is_apply_pending();
+            debug_assert!(
+                self.has_token() || is_refused,
+                "a write without a token could get two dots"
+            );
             preface.repetition.get_or_insert(Repetition::Failover);
         }
         self.issuer = at;
@@ -415,27 +430,21 @@ impl PutCoordinator {
     }
 
     /// A node refused or failed: assigns a fallback to its slot, or leaves a hint.
-    /// `is_unreachable`: a request to the node may have been executed.
-    fn replace_node(
-        &mut self,
-        at: usize,
-        is_unreachable: bool,
-        now: Micros,
-        effects: &mut Vec<Effect>,
-    ) {
+    /// `is_unsure`: the last request to the node may have been executed.
+    fn replace_node(&mut self, at: usize, is_unsure: bool, now: Micros, effects: &mut Vec<Effect>) {
         if matches!(self.slots[at].state, SlotState::Stored | SlotState::Failed) {
             return;
         }
         let had_apply = self.applied.is_none() && self.slots[at].state == SlotState::Pending;
         let was_postponed = self.slots[at].state.is_busy();
-        self.maybe_applied |= had_apply && is_unreachable;
+        self.maybe_applied |= had_apply && is_unsure;
         self.slots.assign_fallback(at);
         if self.applied.is_some() {
             match self.slots[at].state {
                 SlotState::Unsent => self.send_merge(at, effects),
                 _ => self.send_hint(at, effects),
             }
-        } else if had_apply && (!is_unreachable || self.has_token()) {
+        } else if had_apply && (!is_unsure || self.has_token()) {
             // With too few nodes left the write fails; no other node may apply it then.
             if self.is_quorum(SlotState::is_usable) {
                 self.pass_to_next_issuer(now, effects);

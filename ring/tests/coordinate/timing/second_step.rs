@@ -9,8 +9,11 @@ use super::*;
 const APPLY_TIMEOUT: u64 = DEADLINE / 4;
 
 fn build_step(is_second_step: bool) -> Reply {
-    let change =
-        Change { value: Some(b"v"), token: Some(&[1; 16]), ..Change::default().with_replace(true) };
+    build_step_with(Some(&[1; 16]), is_second_step)
+}
+
+fn build_step_with(token: Option<&[u8; 16]>, is_second_step: bool) -> Reply {
+    let change = Change { value: Some(b"v"), token, ..Change::default().with_replace(true) };
     let mut object = Vec::new();
     let applied = apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
     let first_step = FirstStep::describe(&change, &applied).unwrap();
@@ -118,4 +121,32 @@ fn second_step_goes_to_a_fallback_once_all_busy_replicas_have_failed() {
     refuse_on_all_replicas(&mut put, 2, effects);
     (1..=3).for_each(|node| put.on_failed(NodeId(node), 3, effects));
     assert_eq!(take_sent(effects), (vec![4], None));
+}
+
+#[test]
+fn second_step_without_a_token_passes_only_a_node_that_has_surely_refused_it() {
+    for refusal in [BUSY, Reply::Refused(coronet_ring::rpc::ReplicaError::DiskFull)] {
+        let effects = &mut Vec::new();
+        let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Sloppy);
+        request.write.token = None;
+        let mut put = PutCoordinator::start(request, &build_replica_set(3, 2), 0, effects);
+        put.on_response(NodeId(1), build_step_with(None, false), 1, effects);
+        put.on_response(NodeId(2), Reply::Report(encode_sized_object(7, 1)), 1, effects);
+        put.on_response(NodeId(2), Reply::Stored, 1, effects);
+        assert_eq!(take_sent(effects), (vec![1, 2, 3, 1], None));
+        for (node, next) in [(1, 2), (2, 3)] {
+            put.on_response(
+                NodeId(node),
+                Reply::Refused(coronet_ring::rpc::ReplicaError::DiskFull),
+                2,
+                effects,
+            );
+            assert_eq!(take_sent(effects), (vec![next], None));
+        }
+        // Node 3 has not answered the first step.
+        put.on_response(NodeId(3), refusal, 2, effects);
+        let (sent, reply) = take_sent(effects);
+        assert!(sent.is_empty(), "{sent:?}");
+        assert!(matches!(reply, Some(RequestOutcome::Failed(CoordinationError::InDoubt { .. }))));
+    }
 }
