@@ -6,6 +6,7 @@ use std::rc::Rc;
 use super::script::ScriptRunner;
 use super::task::Task;
 use crate::causality::token_clock::ClockId;
+use crate::rpc::operation::Verdict;
 use crate::rpc::register::Ballot;
 use crate::{Actor, Micros, NodeId};
 
@@ -21,7 +22,8 @@ const MIN_LARGE_FORWARD_BYTES: usize = 32 << 10;
 
 /// A smaller copy costs less than a step that spares its transfer. Most values in simulations are short.
 const MIN_LARGE_COPY_BYTES: usize = if cfg!(debug_assertions) { 1 << 10 } else { 16 << 10 };
-/// After the promise of a large copy, a core expects more of them for this long.
+const MIN_LARGE_VERDICT_BYTES: usize = 16 << 10;
+/// After a large copy in a promise or verdict, a core expects more of them for this long.
 const LARGE_COPY_TIME: Micros = 10_000_000;
 
 /// Encodes an object as its difference from the one that it replaces, if that is much shorter.
@@ -37,6 +39,7 @@ pub struct Ballots {
     pub(super) clock: Option<ClockId>,
     advances_until: Micros,
     large_copies_until: Micros,
+    large_verdicts_until: Micros,
     congested_until: Micros,
     /// Likewise for forwarded operations, which show no progress of any replica.
     forwarding_until: Micros,
@@ -59,6 +62,7 @@ impl Ballots {
             clock: None,
             advances_until: 0,
             large_copies_until: 0,
+            large_verdicts_until: 0,
             congested_until: 0,
             forwarding_until: 0,
             backlog_until: 0,
@@ -95,8 +99,17 @@ impl Ballots {
         now < self.congested_until.max(self.forwarding_until)
     }
 
-    pub(super) fn expects_large_copy(&self, now: Micros) -> bool {
-        now < self.large_copies_until
+    /// Not while verdicts are large: only the transfer of the copies then holds the rounds to the pace
+    /// of the links, on which those verdicts would pile up.
+    pub(super) fn wants_to_spare_copies(&self, now: Micros) -> bool {
+        (self.large_verdicts_until..self.large_copies_until).contains(&now)
+    }
+
+    pub(super) fn record_verdict(&mut self, verdict: &Verdict, now: Micros) {
+        let reply = verdict.written.as_ref().map_or(0, |it| it.script_reply.len());
+        if reply + verdict.found.as_ref().map_or(0, Vec::len) >= MIN_LARGE_VERDICT_BYTES {
+            self.large_verdicts_until = now.saturating_add(LARGE_COPY_TIME);
+        }
     }
 
     pub(super) fn record_copy(&mut self, bytes: usize, now: Micros) {

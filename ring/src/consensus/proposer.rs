@@ -421,6 +421,7 @@ impl Proposer {
                 }
             }
             Progress::Decided(results) => {
+                results.iter().flatten().for_each(|it| world.ballots.record_verdict(it, world.now));
                 let acks = round.summarize();
                 let has_pending = round.votes().has_pending();
                 match self.share_results(results, acks) {

@@ -127,9 +127,9 @@ impl Round {
         let prepare = build_prepare(&register, Wish { wants_head, known: None, needs_note });
         let is_first = !std::mem::replace(&mut task.has_prepared, true);
         let is_narrow = is_first && task.can_prepare_narrowly();
-        let has_large_copy = world.ballots.expects_large_copy(world.now)
+        let spares_copies = world.ballots.wants_to_spare_copies(world.now)
             && world.replicas.replicas.iter().any(|it| it.node == world.me && it.alive);
-        let stage = if (is_narrow || has_large_copy) && world.replicas.moving.is_empty() {
+        let stage = if (is_narrow || spares_copies) && world.replicas.moving.is_empty() {
             votes.ask_only(world.me, prepare, effects);
             let time = (PROMISES_PER_NARROW_PREPARE * world.ballots.promise_time)
                 .clamp(MIN_NARROW_PREPARE_TIME, MAX_NARROW_PREPARE_TIME);

@@ -23,11 +23,25 @@ pub fn store_large_values(script: &Script, keys: Vec<Vec<u8>>, bytes: usize) -> 
     keys.into_iter().flat_map(String::from_utf8).collect()
 }
 
-/// Sends the commands in turn through the first `hosts` nodes.
 fn expire_all(script: &Script, keys: &[String], hosts: usize) -> Vec<String> {
+    send_all(script, keys, hosts, "EXPIRE # 1000")
+}
+
+/// Sends the commands in turn through the first `hosts` nodes. A large value in a reply becomes `:1`.
+fn send_all(script: &Script, keys: &[String], hosts: usize, command: &str) -> Vec<String> {
     script.block_on(join_all(keys.iter().enumerate().map(async |(at, key)| {
-        script.exchange_redis(at % hosts, &format!("EXPIRE {key} 1000")).await
+        let reply = script.exchange_redis(at % hosts, &command.replace('#', key)).await;
+        if reply.len() > 1 << 20 { ":1\r\n".to_owned() } else { reply }
     })))
+}
+
+fn start_with_slow_links(mib_per_second: u32, count: usize) -> (Script, Vec<String>) {
+    let script = start("N=3", None);
+    let keys = store_large_values(&script, build_keys("k", count), 1 << 20);
+    let mut slow = script.world.normal_conditions;
+    slow.bandwidth = Some(mib_per_second << 20);
+    script.world.peer_network.set_conditions(slow);
+    (script, keys)
 }
 
 fn check_served_or_busy(script: &Script, keys: &[String], replies: &[String], min_served: usize) {
@@ -40,20 +54,23 @@ fn check_served_or_busy(script: &Script, keys: &[String], replies: &[String], mi
     }
 }
 
+#[test]
+#[ignore = "simulates a heavy load"]
+fn expiries_of_large_values_are_all_served_over_slow_links() {
+    let (script, keys) = start_with_slow_links(12, 120);
+    assert_eq!(expire_all(&script, &keys, 3), [":1\r\n"; 120]);
+}
+
 /// The links carry the values of only some of the rounds in time. On the slower ones, a full window
 /// takes longer than rounds that are stuck may hold it. On the slowest, a leader is silent for seconds.
 #[test]
 #[ignore = "simulates a heavy load"]
 fn short_requests_about_large_values_are_served_or_busy_and_not_applied() {
     for (mib_per_second, count, hosts, min_served) in
-        [(24, 180, 1, 40), (12, 90, 3, 55), (12, 120, 3, 55), (8, 80, 1, 12), (6, 60, 1, 12)]
+        [(12, 180, 1, 40), (12, 90, 3, 55), (12, 120, 3, 55), (8, 80, 1, 12), (6, 60, 1, 12)]
     {
-        let mut script = start("N=3", None);
-        let keys = store_large_values(&script, build_keys("k", count), 1 << 20);
-        let mut slow = script.world.normal_conditions;
-        slow.bandwidth = Some(mib_per_second << 20);
-        script.world.peer_network.set_conditions(slow);
-        let replies = expire_all(&script, &keys, hosts);
+        let (mut script, keys) = start_with_slow_links(mib_per_second, count);
+        let replies = send_all(&script, &keys, hosts, "SET # short GET EX 1000");
         script.heal();
         check_served_or_busy(&script, &keys, &replies, min_served);
     }
