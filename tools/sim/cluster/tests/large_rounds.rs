@@ -67,7 +67,7 @@ fn expiries_of_large_values_are_all_served_over_slow_links() {
 #[ignore = "simulates a heavy load"]
 fn short_requests_about_large_values_are_served_or_busy_and_not_applied() {
     for (mib_per_second, count, hosts, min_served) in
-        [(12, 180, 1, 40), (12, 90, 3, 55), (12, 120, 3, 55), (8, 80, 1, 12), (6, 60, 1, 12)]
+        [(8, 180, 1, 40), (12, 90, 3, 55), (12, 120, 3, 55), (8, 80, 1, 12), (6, 60, 1, 12)]
     {
         let (mut script, keys) = start_with_slow_links(mib_per_second, count);
         let replies = send_all(&script, &keys, hosts, "SET # short GET EX 1000");
