@@ -163,7 +163,11 @@ impl LeafSet {
     }
 
     pub fn from_range(leaves: RangeInclusive<u8>) -> Self {
-        leaves.collect()
+        let (first, end) = (u32::from(*leaves.start()), u32::from(*leaves.end()) + 1);
+        LeafSet([0, 64, 128, 192].map(|base| {
+            let from = |leaf: u32| u64::MAX.unbounded_shl(leaf.saturating_sub(base));
+            from(first) & !from(end)
+        }))
     }
 
     pub fn iter(self) -> impl Iterator<Item = u8> {
@@ -257,6 +261,13 @@ mod tests {
     use crate::causality::tests::write_object;
     use crate::causality::update::Change;
     use crate::ids::Actor;
+
+    #[test]
+    fn range_has_exactly_its_leaves() {
+        for (first, last) in (0..=255).flat_map(|first| (0..=255).map(move |last| (first, last))) {
+            assert_eq!(LeafSet::from_range(first..=last), (first..=last).collect());
+        }
+    }
 
     /// One of three replicas writes or deletes a key, or merges the copy of another one.
     #[derive(Debug, Clone)]
