@@ -149,7 +149,7 @@ pub enum CoordinationError {
     },
     /// A leader has not answered, and the next one cannot tell whether the write was applied.
     #[error(
-        "the node that ordered the write has not answered, and its key is too busy to tell whether \
+        "the node that ordered the write has not answered, and its key does not show whether \
          it was applied: read the key"
     )]
     Forgotten,
