@@ -32,6 +32,7 @@ impl QuorumSize {
     }
 
     /// The number of nodes for `n` replicas; `None` if it is 0 or above `n`.
+    #[inline(always)]
     pub fn count_required(self, n: usize) -> Option<usize> {
         let count = match self {
             QuorumSize::Quorum => n / 2 + 1,

@@ -103,6 +103,7 @@ impl<E: Env> EngineInner<E> {
     }
 
     /// [`EngineInner::now`] in microseconds since the Unix epoch.
+    #[inline]
     pub fn now_micros(&self) -> u64 {
         self.clock.now(self.env.now(), self.env.wall_micros())
     }

@@ -267,6 +267,7 @@ impl<E: Env> WalInner<E> {
 
     /// Whether `bytes` more may wait for the writer. An accepted write cannot be refused later, so
     /// while spare segments are missing and the disk may be full, it has to fit the prepared space.
+    #[inline]
     pub fn has_room(&self, state: &WalState<E::File>, bytes: usize) -> bool {
         if state.spare_segments.len() >= TARGET_SPARE_SEGMENTS && !state.is_disk_full {
             return state.pending_bytes <= self.max_pending_bytes();

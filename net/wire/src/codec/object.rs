@@ -194,6 +194,7 @@ pub struct PutReply<'a> {
 
 impl<'a> PutReply<'a> {
     /// `context` appends the causal context, or nothing.
+    #[inline(always)]
     pub fn write(body: &mut Vec<u8>, hlc: Hlc, context: impl FnOnce(&mut Vec<u8>)) {
         body.extend_from_slice(&hlc.0.to_le_bytes());
         write_u16_bytes(body, context);

@@ -41,7 +41,7 @@ impl Dot {
         reader.array().map(|bytes| Self::from_bytes(&bytes))
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn write(self, into: &mut Vec<u8>) {
         into.extend_from_slice([self.actor.0, self.counter].map(u64::to_le_bytes).as_flattened());
     }

@@ -193,7 +193,7 @@ impl Change<'_> {
     }
 
     /// Whether the client first sent the write after this sibling had been applied.
-    #[inline]
+    #[inline(always)]
     pub(super) fn is_later_than(&self, old: &SiblingRef<'_>) -> bool {
         self.has_seen_write(old)
             || self.attempt.is_some_and(|attempt| old.hlc.micros() <= attempt.first)

@@ -273,7 +273,7 @@ impl<'a> ObjectRef<'a> {
         });
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn vector(&self) -> VersionVector {
         VersionVector::from_encoded(self.vector.as_chunks().0)
     }

@@ -73,7 +73,7 @@ impl<'a> SiblingRef<'a> {
         SIBLING_HEADER_BYTES + 24 + self.value.len()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn write(&self, into: &mut Vec<u8>) {
         let expires = self.expiry != Expiry::NEVER;
         let mut flags = 0;

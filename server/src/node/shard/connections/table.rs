@@ -167,6 +167,7 @@ impl ConnectionTable {
     }
 
     /// Borrows all connections until the guard is dropped.
+    #[inline]
     pub fn get(&self, id: ConnId) -> Option<RefMut<'_, Connection>> {
         RefMut::filter_map(self.open.borrow_mut(), |open| open.get_mut(&id).map(Box::as_mut)).ok()
     }
@@ -197,6 +198,7 @@ impl ConnectionTable {
     }
 
     /// Call once the whole reply, `bytes` long, is in the connection's output.
+    #[inline]
     pub(super) fn finish_request(
         &self,
         conn: &mut Connection,
@@ -210,6 +212,7 @@ impl ConnectionTable {
         self.mark_dirty(conn, reply_to.conn);
     }
 
+    #[inline]
     pub fn mark_dirty(&self, conn: &mut Connection, id: ConnId) {
         self.count_buffers(conn);
         if !conn.is_dirty {

@@ -312,7 +312,7 @@ impl<E: NodeEnv> Keyspaces<E> {
         self.get(id).map_or_else(|| format!("(unknown, id {id})"), |open| open.name.to_string())
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn require_keyspace(&self, id: KeyspaceId) -> Result<Rc<OpenKeyspace<E>>, RequestError> {
         self.get(id).ok_or_else(|| {
             // Without its cluster a node cannot know which keyspaces exist.

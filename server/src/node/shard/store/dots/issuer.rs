@@ -125,7 +125,7 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         context.transpose().map_err(|_| ReplicaError::BadContext)
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn apply(
         &self,
         change: &Change<'_>,
