@@ -57,6 +57,10 @@ pub(super) fn write_call(call: &Call, into: &mut Vec<u8>) -> u8 {
             into.push(u8::from(*is_whole));
             kinds::CALL_MONOTONIC_READ
         }
+        Call::ReadPart { selection } => {
+            write_bytes(selection, into);
+            kinds::CALL_READ_PART
+        }
         Call::Fetch => kinds::CALL_FETCH,
         Call::List { prefix, after, limit } => {
             write_bytes(prefix, into);
@@ -187,6 +191,7 @@ pub(super) fn read_call(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Optio
         },
         kinds::CALL_READ => Call::Read { max_inline_bytes: require_field(reader.u32())? },
         kinds::CALL_MONOTONIC_READ => Call::MonotonicRead { is_whole: read_bool(reader, "whole")? },
+        kinds::CALL_READ_PART => Call::ReadPart { selection: read_bytes(reader)? },
         kinds::CALL_RELAY => Call::Relay(require_field(RelayRequest::read(reader))?),
         kinds::CALL_FETCH => Call::Fetch,
         kinds::CALL_READ_FEED => Call::ReadFeed(feed::read_log_read(reader)?),

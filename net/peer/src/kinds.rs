@@ -31,6 +31,7 @@ pub(super) const CALL_COMPACT: u8 = 74;
 pub(super) const CALL_ADVERTISE: u8 = 75;
 pub(super) const CALL_LOAD_SCRIPTS: u8 = 76;
 pub(super) const CALL_PASSING: u8 = 77;
+pub(super) const CALL_READ_PART: u8 = 78;
 /// No release knows this call.
 pub(super) const CALL_UNKNOWN: u8 = 127;
 
@@ -58,6 +59,7 @@ pub(super) const REPLY_COLLECTED: u8 = 138;
 pub(super) const REPLY_TOTALS: u8 = 139;
 pub(super) const REPLY_GARBAGE_PLACES: u8 = 140;
 pub(super) const REPLY_COUNTERS: u8 = 141;
+pub(super) const REPLY_EXCERPT: u8 = 142;
 /// No release knows this reply.
 pub(super) const REPLY_UNKNOWN: u8 = 255;
 

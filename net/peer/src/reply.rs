@@ -46,6 +46,11 @@ pub(super) fn write_reply(reply: &Reply, into: &mut Vec<u8>) -> u8 {
             into.extend_from_slice(&digest.to_le_bytes());
             kinds::REPLY_DIGEST
         }
+        Reply::Excerpt { head, excerpt } => {
+            into.extend_from_slice(&head.to_le_bytes());
+            write_bytes(excerpt, into);
+            kinds::REPLY_EXCERPT
+        }
         Reply::Keys(chunk) => {
             write_chunk(chunk, into);
             kinds::REPLY_KEYS
@@ -119,6 +124,9 @@ pub(super) fn read_reply(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Opti
         kinds::REPLY_STORED => Reply::Stored,
         kinds::REPLY_COPY => Reply::Copy(read_option(reader, "copy", read_bytes)?),
         kinds::REPLY_DIGEST => Reply::Digest(require_field(reader.u64())?),
+        kinds::REPLY_EXCERPT => {
+            Reply::Excerpt { head: require_field(reader.u64())?, excerpt: read_bytes(reader)? }
+        }
         kinds::REPLY_KEYS => Reply::Keys(read_chunk(reader)?),
         kinds::REPLY_FEED_CHUNK => Reply::FeedChunk(Box::new(feed::read_chunk(reader)?)),
         kinds::REPLY_LEAF_SUMS => Reply::LeafSums(read_option(reader, "sums", |reader| {

@@ -69,18 +69,12 @@ impl Decider<'_> {
     /// includes each refusal, because this copy may be behind.
     pub fn decide(
         &self,
-        operation: &Operation,
+        write: &Write,
         (key_hash, copy): (u64, Option<&[u8]>),
         register: &mut Register,
     ) -> Option<(Verdict, DirectEffect)> {
         let Decider { actor, ballot, clock, stable_point, runner, is_alone } = *self;
         let now = clock.wall_micros / 1000;
-        let Some(write) = &operation.write else {
-            let head = find_head_to_confirm(copy, now)?;
-            let verdict =
-                Verdict { written: None, found: copy.map(<[u8]>::to_vec), tested_at: now };
-            return Some((verdict, DirectEffect::Read { head }));
-        };
         let stamp = Stamp {
             last_dot: Dot::new(actor, ballot - 1),
             clock,
@@ -138,6 +132,12 @@ impl Premise {
 }
 
 impl Write {
+    /// Whether the head of the copy is enough to decide the write.
+    pub fn ignores_values(&self) -> bool {
+        ConditionalWrite::decode(&self.body).is_some_and(|it| it.ignores_values())
+            && !self.terms.is_restore
+    }
+
     /// Whether the verdict of a success has the replaced object, and not only a part of it.
     pub fn returns_whole_value(&self) -> bool {
         ConditionalWrite::decode(&self.body).is_none_or(|request| match request.action {

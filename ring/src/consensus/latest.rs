@@ -4,6 +4,8 @@
 //! decided with an empty value, and the object is *hollow* until another operation, or the end of the
 //! round, needs it. The results and the last object are the same as with all values.
 
+use std::cell::RefCell;
+
 use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
@@ -11,6 +13,7 @@ use super::decision::{Decision, decide_write};
 use super::group::{Group, decide_group};
 use super::{Action, ConditionalWrite};
 use crate::causality::object;
+use crate::data_types::ExcerptCutter;
 use crate::rpc::operation::{Operation, Verdict, Write};
 use crate::rpc::register::Refusal;
 use crate::{ObjectError, ObjectRef, SiblingRef};
@@ -25,11 +28,14 @@ pub(super) struct Latest<'a> {
     changed: Option<Vec<u8>>,
     /// The value of the only sibling of `changed`, while that is hollow.
     omitted: Option<&'a [u8]>,
+    /// Walks once over the entries of a state, for all reads of its parts.
+    cutter: RefCell<ExcerptCutter>,
 }
 
 impl<'a> Latest<'a> {
     pub(super) fn new(current: Option<&'a [u8]>) -> Self {
-        Latest { current, changed: None, omitted: None }
+        let cutter = RefCell::new(ExcerptCutter::new(usize::MAX));
+        Latest { current, changed: None, omitted: None, cutter }
     }
 
     pub(super) fn count_bytes(&self) -> usize {
@@ -73,7 +79,9 @@ impl<'a> Latest<'a> {
             self.fill()?;
         }
         let Some(write) = &operation.write else {
-            let found = self.find_object().filter(|_| !operation.is_sweep()).map(<[u8]>::to_vec);
+            let object = self.find_object().filter(|_| !operation.is_sweep());
+            let excerpt = self.cutter.borrow_mut().cut_for_read(0, object, &operation.selection);
+            let found = excerpt.or_else(|| object.map(<[u8]>::to_vec));
             let tested_at = stamp.clock.wall_micros / 1000;
             return Ok(Decision::without_change(Ok(Verdict { written: None, found, tested_at })));
         };

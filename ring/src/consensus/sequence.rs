@@ -58,6 +58,8 @@ impl Operation {
             Some(request) if request.is_overwrite() => {
                 bytes.max(found_bytes) / OVERWRITE_DIVISOR + OPERATION_OVERHEAD_BYTES
             }
+            // The excerpt counts once it is cut.
+            None if !self.selection.is_empty() => bytes + OPERATION_OVERHEAD_BYTES,
             _ => bytes + found_bytes + OPERATION_OVERHEAD_BYTES,
         }
     }

@@ -125,7 +125,7 @@ impl Task {
         !self.needs_values
             && !self.is_settling
             && self.proposed.is_empty()
-            && self.has_only_writes(|write, it| it.ignores_values() && !write.terms.is_restore)
+            && self.has_only_writes(|write, _| write.ignores_values())
     }
 
     /// Such writes store their ballot anyway, so the promises of all would not save them a step.

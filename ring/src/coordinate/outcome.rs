@@ -24,6 +24,11 @@ pub enum RequestOutcome {
         object: Option<Vec<u8>>,
         acks: AckSummary,
     },
+    /// R replicas have the same copy, and this is the selected part of it.
+    Excerpt {
+        excerpt: Vec<u8>,
+        acks: AckSummary,
+    },
     /// A proposer has decided an ordered request.
     Decided {
         verdict: Box<Verdict>,
@@ -39,6 +44,7 @@ impl RequestOutcome {
     pub fn find_read_object(&self) -> Option<&[u8]> {
         match self {
             RequestOutcome::Read { object, .. } => object.as_deref(),
+            RequestOutcome::Excerpt { excerpt, .. } => Some(excerpt),
             RequestOutcome::Decided { verdict, .. } if verdict.written.is_none() => {
                 verdict.found.as_deref()
             }

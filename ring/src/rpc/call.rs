@@ -37,6 +37,9 @@ pub enum Call {
     Read { max_inline_bytes: u32 },
     /// A `Read` whose copy counts toward the write-back of a monotonic read.
     MonotonicRead { is_whole: bool },
+    /// A `Read` of the part that an encoded selection names. Reply: `Excerpt`, or the `Copy` if that is
+    /// small or cannot be cut. With an empty selection, the `Digest` is that of the copy's head.
+    ReadPart { selection: Vec<u8> },
     /// Read for a repair, even from an incomplete replica. Reply: `Copy`.
     Fetch,
     /// Reply: `Keys`.
@@ -99,7 +102,10 @@ impl Call {
     pub fn is_refused_if_incomplete(&self) -> bool {
         match self {
             Call::Apply { write, hint_for, .. } => hint_for.is_none() && !write.is_last_resort,
-            Call::Read { .. } | Call::MonotonicRead { .. } | Call::List { .. } => true,
+            Call::Read { .. }
+            | Call::MonotonicRead { .. }
+            | Call::ReadPart { .. }
+            | Call::List { .. } => true,
             Call::Passing(call) => call.is_refused_if_incomplete(),
             // A round would list and read what the rebuild is fetching anyway.
             Call::SumLeaves { .. } => true,
@@ -136,10 +142,13 @@ impl Call {
             Call::Apply { hint_for: None, .. }
                 | Call::Merge { hint_for: None, .. }
                 | Call::MergeDelta { hint_for: None, .. }
-                | Call::Read { .. }
-                | Call::MonotonicRead { .. }
                 | Call::List { .. }
-        )
+        ) || self.is_read()
+    }
+
+    /// Whether a coordinator asks for the copy of one key.
+    pub fn is_read(&self) -> bool {
+        matches!(self, Call::Read { .. } | Call::MonotonicRead { .. } | Call::ReadPart { .. })
     }
 
     /// The field `hint_for` of the calls that store an object.

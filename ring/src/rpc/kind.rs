@@ -56,7 +56,7 @@ impl Call {
             Call::Merge { .. } => CallKind::Merge,
             Call::MergeDelta { .. } => CallKind::MergeDelta,
             Call::HintPartition { .. } => CallKind::HintPartition,
-            Call::Read { .. } => CallKind::Read,
+            Call::Read { .. } | Call::ReadPart { .. } => CallKind::Read,
             Call::MonotonicRead { .. } => CallKind::MonotonicRead,
             Call::Fetch => CallKind::Fetch,
             Call::List { .. } => CallKind::List,

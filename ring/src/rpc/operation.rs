@@ -14,6 +14,9 @@ use crate::causality::rules::WriteRules;
 use crate::data_types::Surroundings;
 use crate::{Actor, CausalContext, Conflicts, Expiry, Hlc, Token};
 
+/// Beside the purpose in the same byte.
+const HAS_SELECTION: u8 = 0x80;
+
 /// Without a write, a linearizable read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Operation {
@@ -21,6 +24,9 @@ pub struct Operation {
     pub n: u8,
     pub purpose: Purpose,
     pub write: Option<Write>,
+    /// The encoded [selection](crate::data_types::Selection) of a read, whose verdict then has the excerpt
+    /// of a large object. Empty for the whole value.
+    pub selection: Vec<u8>,
 }
 
 /// What an operation needs of the proposals that earlier rounds have left.
@@ -105,20 +111,29 @@ fn read_context(reader: &mut Reader<'_>) -> Option<CausalContext> {
 
 impl Operation {
     pub fn estimate_bytes(&self) -> usize {
-        self.write.as_ref().map_or(0, |write| write.body.len() + 192)
+        self.write.as_ref().map_or(self.selection.len(), |write| write.body.len() + 192)
     }
 
     pub fn encode(&self, into: &mut Vec<u8>) {
-        into.extend([self.n, self.purpose as u8]);
+        if self.selection.is_empty() {
+            into.extend([self.n, self.purpose as u8]);
+        } else {
+            into.extend([self.n, self.purpose as u8 | HAS_SELECTION]);
+            write_string(&self.selection, into);
+        }
         self.write.iter().for_each(|write| write.encode(into));
     }
 
     pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let [n, purpose] = reader.array()?;
-        let purpose =
-            *[Purpose::Decision, Purpose::Sweep, Purpose::Look].get(usize::from(purpose))?;
+        let [n, flags] = reader.array()?;
+        let purposes = [Purpose::Decision, Purpose::Sweep, Purpose::Look];
+        let purpose = *purposes.get(usize::from(flags & !HAS_SELECTION))?;
+        if flags & HAS_SELECTION != 0 {
+            let selection = read_string(reader).filter(|it| !it.is_empty())?.to_vec();
+            return Some(Operation { n, purpose, write: None, selection });
+        }
         let write = if reader.is_empty() { None } else { Some(Write::read(reader)?) };
-        Some(Operation { n, purpose, write })
+        Some(Operation { n, purpose, write, selection: Vec::new() })
     }
 
     pub fn is_sweep(&self) -> bool {

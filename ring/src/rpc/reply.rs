@@ -31,6 +31,11 @@ pub enum Reply {
     /// The replica's encoded object; `None` if it has none.
     Copy(Option<Vec<u8>>),
     Digest(u64),
+    /// The selected part of the copy whose head has this hash. It must never be merged.
+    Excerpt {
+        head: u64,
+        excerpt: Vec<u8>,
+    },
     Keys(Chunk),
     FeedChunk(Box<LogChunk>),
     /// `None` if the sums add up to the known total.
@@ -76,6 +81,7 @@ impl Reply {
         match self {
             Reply::Copy(Some(bytes))
             | Reply::Report(bytes)
+            | Reply::Excerpt { excerpt: bytes, .. }
             | Reply::Verdict { verdict: bytes, .. } => Some(bytes.len()),
             Reply::Promise(promise) => Some(promise.estimate_bytes()),
             _ => None,

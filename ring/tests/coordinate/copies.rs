@@ -27,7 +27,7 @@ fn read_copies(copies: &[&[u8]]) -> Vec<Effect> {
     let mut budgets = Budgets { repair: Budget::new(0, 0), hedge: Budget::new(0, 0) };
     let mut effects = Vec::new();
     let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
-    let mut get = GetCoordinator::start(request, &replicas, &mut effects);
+    let mut get = GetCoordinator::start(request, &replicas, &[], &mut effects);
     for (node, copy) in (1..).zip(copies) {
         let response = Reply::Copy(Some(copy.to_vec()));
         get.on_response(NodeId(node), response, 1, &mut budgets, &mut effects);

@@ -259,7 +259,7 @@ fn monotonic_read_replies_once_the_next_set_has_its_result() {
         let request = build_get_request(QuorumSize::Quorum, QuorumMode::Strict);
         let request = GetRequest { monotonic: true, ..request };
         let mut budgets = Budgets { repair: Budget::new(0, 0), hedge: Budget::new(0, 0) };
-        let mut get = GetCoordinator::start(request, &replicas, &mut Vec::new());
+        let mut get = GetCoordinator::start(request, &replicas, &[], &mut Vec::new());
         let mut respond = |node, response| {
             let mut effects = Vec::new();
             get.on_response(NodeId(node), response, 0, &mut budgets, &mut effects);

@@ -243,6 +243,8 @@ crate::named_enum! {
         EntryIndexOutdated = "entry-index-outdated",
         /// A read that leaves the fast path takes its excerpt for the whole copy.
         ExcerptRepairsReplica = "excerpt-repairs-replica",
+        /// The excerpt of one replica answers a read, although another replica has a different copy.
+        ExcerptIgnoresHead = "excerpt-ignores-head",
         /// A replay starts a memtable between a patch and its base.
         ReplaySeparatesPatch = "replay-separates-patch",
         /// A memtable frees a revision that a scan has yet to read.

@@ -370,6 +370,11 @@ fn messages_of_reads_have_fixed_bytes() {
     for (name, is_whole) in [("monotonic_read", false), ("monotonic_read.whole", true)] {
         pin_call(name, CallKind::MonotonicRead, Call::MonotonicRead { is_whole });
     }
+    pin_call("read_part", CallKind::Read, Call::ReadPart { selection: "selection".into() });
+    pin_reply("excerpt", Reply::Excerpt { head: 7, excerpt: "excerpt".into() });
+    let look =
+        Operation { n: 3, purpose: Purpose::Look, write: None, selection: "selection".into() };
+    pin_call("forward.part", CallKind::Forward, Call::Forward(look.into()));
     let limit = ChunkLimit { keys: 7, lookahead: 8 };
     pin_call("list", CallKind::List, Call::List { prefix: "prefix".into(), after: None, limit });
     pin_reply("keys", Reply::Keys(build_chunk()));

@@ -73,6 +73,7 @@ fn generate_request() -> impl Strategy<Value = Call> {
             |(delta, durability, hint_for)| { Call::MergeDelta { delta, durability, hint_for } }
         ),
         any::<u32>().prop_map(|max_inline_bytes| Call::Read { max_inline_bytes }),
+        generate_bytes().prop_map(|selection| Call::ReadPart { selection }),
         (generate_bytes(), after, any::<[u16; 2]>()).prop_map(
             |(prefix, after, [keys, lookahead])| Call::List {
                 prefix,
@@ -219,6 +220,8 @@ fn generate_response() -> impl Strategy<Value = Reply> {
         generate_chunk().prop_map(|chunk| Reply::FeedChunk(Box::new(chunk))),
         proptest::option::of(generate_bytes()).prop_map(Reply::Copy),
         any::<u64>().prop_map(Reply::Digest),
+        (any::<u64>(), generate_bytes())
+            .prop_map(|(head, excerpt)| Reply::Excerpt { head, excerpt }),
         generate_key_page().prop_map(Box::new).prop_map(Reply::KeyPage),
         (entries, any::<bool>()).prop_map(|(entries, complete)| Reply::Keys(Chunk {
             requested: PartitionKeys { is_complete: complete || entries.is_empty(), entries },

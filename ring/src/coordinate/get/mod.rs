@@ -13,6 +13,7 @@
 //! of at least one replica. A fallback is read only in place of a replica that has failed, never as
 //! a hedge: serving its copy postpones garbage collection.
 
+mod part;
 mod second_set;
 mod slots;
 mod write_back;
@@ -29,12 +30,13 @@ use crate::causality::object::ObjectRef;
 use crate::ids::NodeId;
 use crate::quorum::{AckSummary, QuorumMode, QuorumSize, ReplicaSet, saturate_to_u8};
 use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
+use part::PartRead;
 use second_set::SecondSet;
 use slots::{ReadSlots, SlotState, WriteBackState};
 use write_back::WriteBack;
 
 /// Copies up to this size are sent whole instead of as a digest.
-const MAX_INLINE_BYTES: u32 = 512;
+pub const MAX_INLINE_BYTES: u32 = 512;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetRequest {
@@ -69,16 +71,23 @@ pub struct GetCoordinator {
     write_back: Option<WriteBack>,
     /// Only for a monotonic read of a partition that moves.
     second_set: Option<Box<SecondSet>>,
+    /// Set while an excerpt may answer the read.
+    part: Option<Box<PartRead>>,
     phase: Phase,
 }
 
 impl GetCoordinator {
+    /// Reads what an encoded selection names; all if that is empty. The outcome may be an excerpt.
     pub fn start(
         request: GetRequest,
         replicas: &ReplicaSet,
+        selection: &[u8],
         effects: &mut Vec<Effect>,
     ) -> GetCoordinator {
-        Self::start_reads(request, replicas, false, effects)
+        // A monotonic read writes the whole object back.
+        let part = (!selection.is_empty() && !request.monotonic)
+            .then(|| Box::new(PartRead { selection: selection.to_vec(), excerpt: None }));
+        Self::start_reads(request, replicas, false, part, effects)
     }
 
     /// Starts with the copy of the first replica, which the caller has read already.
@@ -90,7 +99,7 @@ impl GetCoordinator {
         budgets: &mut Budgets,
         effects: &mut Vec<Effect>,
     ) -> GetCoordinator {
-        let mut get = Self::start_reads(request, replicas, true, effects);
+        let mut get = Self::start_reads(request, replicas, true, None, effects);
         if let Some(own) = replicas.replicas.first() {
             get.on_response(own.node, Reply::Copy(copy), now, budgets, effects);
         }
@@ -102,6 +111,7 @@ impl GetCoordinator {
         request: GetRequest,
         replicas: &ReplicaSet,
         has_first: bool,
+        part: Option<Box<PartRead>>,
         effects: &mut Vec<Effect>,
     ) -> GetCoordinator {
         let request = match seeded(Bug::StuckReplicaAwaited) {
@@ -125,6 +135,7 @@ impl GetCoordinator {
             repaired: false,
             write_back: None,
             second_set: if request.monotonic { SecondSet::new(replicas) } else { None },
+            part,
             phase: Phase::AwaitingQuorum,
             request,
         };
@@ -183,6 +194,12 @@ impl GetCoordinator {
             }
             Reply::Digest(digest) if slot.state == SlotState::Pending => {
                 slot.state = SlotState::Digest(digest);
+            }
+            Reply::Excerpt { head, excerpt } if slot.state == SlotState::Pending => {
+                slot.state = SlotState::Digest(head);
+                if let Some(part) = &mut self.part {
+                    part.excerpt.get_or_insert((head, excerpt));
+                }
             }
             Reply::Stored if slot.write_back == WriteBackState::Sent => {
                 slot.write_back = WriteBackState::Stored;
@@ -312,9 +329,11 @@ impl GetCoordinator {
 
     fn build_read(&self, is_whole: bool) -> Call {
         let max_inline_bytes = if is_whole { u32::MAX } else { MAX_INLINE_BYTES };
-        match self.request.monotonic {
-            true => Call::MonotonicRead { is_whole },
-            false => Call::Read { max_inline_bytes },
+        match &self.part {
+            Some(part) if is_whole => Call::ReadPart { selection: part.selection.clone() },
+            Some(_) => Call::ReadPart { selection: Vec::new() },
+            None if self.request.monotonic => Call::MonotonicRead { is_whole },
+            None => Call::Read { max_inline_bytes },
         }
     }
 
@@ -343,9 +362,12 @@ impl GetCoordinator {
         if self.phase.is_done() {
             return;
         }
-        self.fetch_differing_copies(effects);
-        let was_pending = self.slots.has_pending();
         let was_replied = self.phase.has_replied();
+        self.advance_part(effects);
+        if self.part.is_none() {
+            self.fetch_differing_copies(effects);
+        }
+        let was_pending = self.slots.has_pending();
         if !self.phase.has_replied() && self.write_back.is_none() {
             let responses = usize::from(self.count_acks().acknowledgments);
             // A replica that is busy can be reached, so the client should repeat the read.

@@ -105,6 +105,10 @@ impl ReadSlots {
         &self.slots[self.replica_count..]
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ReadSlot> {
+        self.slots.iter()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.slots.len()
     }

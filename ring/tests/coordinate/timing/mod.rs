@@ -1,6 +1,7 @@
 //! When coordinators reply, retry, hedge and leave hints: driven step by step.
 
 mod first_round;
+mod parts;
 mod reads;
 mod second_step;
 mod split_listing;
@@ -305,7 +306,7 @@ fn late_responses_are_awaited_for_two_seconds() {
 
     let request = GetRequest { deadline: minute, ..build_get_request(quorum, mode) };
     let hedge_at = request.hedge_at;
-    let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
+    let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &[], &mut effects);
     get.tick(hedge_at, &mut budgets, &mut effects);
     for node in [2, 3] {
         let copy = Reply::Copy(Some(encode_object(1)));

@@ -39,7 +39,7 @@ fn slow_read_is_hedged_once_within_the_budget() {
         let mut budgets = build_budgets(tokens);
         let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
         let hedge_at = request.hedge_at;
-        let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
+        let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &[], &mut effects);
         assert_eq!(take_sent(&mut effects).0, [1, 2]);
         assert_eq!(get.next_tick(), Some(hedge_at));
         get.tick(hedge_at, &mut budgets, &mut effects);
@@ -82,7 +82,7 @@ fn slow_read_is_never_sent_to_a_fallback() {
     let mut budgets = build_budgets(5);
     let request = build_get_request(QuorumSize::Quorum, QuorumMode::Sloppy);
     let ticks = [request.hedge_at, request.failover_at];
-    let mut get = GetCoordinator::start(request, &build_replica_set(2, 1), &mut effects);
+    let mut get = GetCoordinator::start(request, &build_replica_set(2, 1), &[], &mut effects);
     ticks.into_iter().for_each(|now| get.tick(now, &mut budgets, &mut effects));
     assert_eq!(take_sent(&mut effects).0, [1, 2]);
     get.on_failed(NodeId(2), ticks[1], &mut budgets, &mut effects);
@@ -97,7 +97,7 @@ fn read_of_a_stuck_replica_goes_to_the_others_without_budget() {
         let mut budgets = build_budgets(0);
         let request = build_get_request(QuorumSize::Count(r), QuorumMode::Strict);
         let failover_at = request.failover_at;
-        let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
+        let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &[], &mut effects);
         take_sent(&mut effects);
         get.tick(failover_at - 1, &mut budgets, &mut effects);
         assert!(effects.is_empty(), "{effects:?}");
@@ -161,7 +161,7 @@ fn read_that_all_replicas_refuse_as_busy_is_busy() {
     let mut effects = Vec::new();
     let mut budgets = build_budgets(0);
     let request = build_get_request(QuorumSize::Count(1), QuorumMode::Strict);
-    let mut get = GetCoordinator::start(request, &build_replica_set(2, 0), &mut effects);
+    let mut get = GetCoordinator::start(request, &build_replica_set(2, 0), &[], &mut effects);
     for node in [1, 2] {
         get.on_response(NodeId(node), BUSY, 1, &mut budgets, &mut effects);
     }
@@ -175,7 +175,7 @@ fn monotonic_read_whose_write_back_is_refused_twice_as_busy_is_busy() {
     let mut budgets = build_budgets(0);
     let request = build_get_request(QuorumSize::Count(1), QuorumMode::Strict);
     let request = GetRequest { monotonic: true, ..request };
-    let mut get = GetCoordinator::start(request, &build_replica_set(2, 0), &mut effects);
+    let mut get = GetCoordinator::start(request, &build_replica_set(2, 0), &[], &mut effects);
     let copy = Reply::Copy(Some(encode_object(1)));
     get.on_response(NodeId(1), copy, 1, &mut budgets, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1, 2], None));
@@ -197,7 +197,7 @@ fn stale_copy_that_arrives_after_the_reply_is_repaired() {
     let mut budgets = build_budgets(5);
     let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
     let hedge_at = request.hedge_at;
-    let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
+    let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &[], &mut effects);
     get.tick(hedge_at, &mut budgets, &mut effects);
     get.on_response(NodeId(2), Reply::Copy(Some(encode_object(2))), 3, &mut budgets, &mut effects);
     get.on_response(NodeId(3), Reply::Copy(Some(encode_object(2))), 3, &mut budgets, &mut effects);
@@ -215,7 +215,8 @@ fn large_values_are_repaired_at_20_mb_per_second() {
         let are_repaired = [0, 390_000, 410_000].map(|now| {
             let mut effects = Vec::new();
             let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
-            let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
+            let mut get =
+                GetCoordinator::start(request, &build_replica_set(3, 0), &[], &mut effects);
             for (node, copy) in [(1, Some(encode_sized_object(1, bytes))), (2, None)] {
                 get.on_response(NodeId(node), Reply::Copy(copy), now, &mut budgets, &mut effects);
             }
@@ -232,7 +233,7 @@ fn empty_fallback_does_not_count_while_a_replica_can_respond() {
     let mut replicas = build_replica_set(3, 1);
     replicas.replicas[0].alive = false;
     let request = build_get_request(QuorumSize::Count(1), QuorumMode::Sloppy);
-    let mut get = GetCoordinator::start(request, &replicas, &mut effects);
+    let mut get = GetCoordinator::start(request, &replicas, &[], &mut effects);
     assert_eq!(take_sent(&mut effects).0, [2, 4], "also the fallback of the unreachable replica");
     get.on_response(NodeId(4), Reply::Copy(None), 1, &mut budgets, &mut effects);
     assert_eq!(take_sent(&mut effects).1, None);
@@ -246,7 +247,7 @@ fn read_fails_at_its_deadline_with_the_number_of_responses() {
     let mut effects = Vec::new();
     let mut budgets = build_budgets(0);
     let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
-    let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
+    let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &[], &mut effects);
     get.on_response(NodeId(1), Reply::Copy(None), 1, &mut budgets, &mut effects);
     get.tick(DEADLINE, &mut budgets, &mut effects);
     let few = CoordinationError::TooFewResponses { responses: 1, required: 2 };

@@ -108,7 +108,7 @@ impl World {
     pub fn get(&mut self, key: &[u8], request: GetRequest) -> RequestOutcome {
         let replicas = self.replicas(Subpartition::default());
         let mut effects = Vec::new();
-        let get = GetCoordinator::start(request, &replicas, &mut effects);
+        let get = GetCoordinator::start(request, &replicas, &[], &mut effects);
         self.run_coordinator(key, Coordinator::Get(get), effects)
     }
 

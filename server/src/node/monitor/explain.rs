@@ -61,6 +61,9 @@ pub(in crate::node) fn describe_response(response: &Reply) -> String {
         Reply::Stored => "stored".to_owned(),
         Reply::Copy(object) => describe_object(object.as_deref()),
         Reply::Digest(digest) => format!("digest {digest:016x}"),
+        Reply::Excerpt { head, excerpt } => {
+            format!("an excerpt of {} bytes, digest {head:016x}", excerpt.len())
+        }
         Reply::Keys(chunk) => format_count(chunk.count_keys(), "key"),
         Reply::FeedChunk(chunk) => format_count(chunk.entries.len(), "change"),
         Reply::Promise(promise) if promise.extent == Extent::Same => {

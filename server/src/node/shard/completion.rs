@@ -22,7 +22,8 @@ pub(super) enum Success {
         result: Vec<u8>,
     },
     Read(FoundObject),
-    /// Other replicas have confirmed this core's copy. The object is cut already, if the read has a selection.
+    /// The object is cut already, if the read has a selection. Without one, other replicas have confirmed
+    /// this core's copy.
     Confirmed(FoundObject),
     /// Of a conditional write or a script.
     Decided(Box<Verdict>),

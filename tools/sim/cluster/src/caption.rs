@@ -73,6 +73,7 @@ fn describe_message(message: &PeerMessage) -> String {
                 Reply::Copy(None) => "no copy".to_owned(),
                 Reply::KeyPage(page) => format!("{} written keys", page.entries.len()),
                 Reply::Digest(_) => "a digest".to_owned(),
+                Reply::Excerpt { excerpt, .. } => format!("an excerpt of {} bytes", excerpt.len()),
                 Reply::Keys { .. } => "keys".to_owned(),
                 Reply::FeedChunk(chunk) => format!("{} changes", chunk.entries.len()),
                 Reply::LeafSums(None) => "equal".to_owned(),

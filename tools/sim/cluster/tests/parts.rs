@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_lsm::inspect::{WalContent, check_segment_contents};
+use coronet_net::codec::{AdminRequest, Request};
+use futures_util::future::{join, join_all};
 
 use crate::hot_keys::{start, start_available};
 use crate::script::Script;
@@ -16,6 +18,14 @@ fn store_large_values(script: &mut Script) {
     script.redis(0, &format!("SET string {}end EX 5000", "x".repeat(VALUE_BYTES - 3)));
     script.redis(0, &format!("SADD set {}", Vec::from_iter(names()).join(" ")));
     script.redis(0, &format!("HSET hash {} v", Vec::from_iter(names()).join(" v ")));
+    script.settle();
+}
+
+/// A restart then leaves no value in memory.
+fn write_to_disk(script: &mut Script) {
+    let compact =
+        AdminRequest::Compact { keyspace: "default", is_for_all_nodes: true, starts: true };
+    script.operate(0, &Request::Admin(compact));
     script.settle();
 }
 
@@ -50,6 +60,67 @@ fn presence_type_length_and_range_are_answered_without_a_transfer_of_the_value()
             }
             let sent = script.world.peer_network.sent_bytes() - before;
             assert!(sent < VALUE_BYTES as u64, "{sent} bytes among {hosts} nodes");
+        }
+    }
+}
+
+/// With two replicas, one of the three nodes has no copy of a key.
+#[test]
+fn part_is_read_through_any_node_and_from_disk_without_a_transfer_of_the_value() {
+    let name = format!("{:01000}", 7);
+    for start in [start, start_available] {
+        let script = &mut start("N=2", None);
+        store_large_values(script);
+        write_to_disk(script);
+        for host in 0..3 {
+            script.while_stopped(&[0, 1, 2], |_| ());
+            script.settle();
+            let disk_bytes = script.sum_counter("engine.block_read_bytes");
+            // The first of each key finds it on disk.
+            for (command, answer) in [
+                ("STRLEN string", "100000"),
+                ("GETRANGE string -4 -1", "xend"),
+                (&format!("HGET hash {name}"), "v"),
+                ("HLEN hash", "100"),
+                (&format!("SISMEMBER set {name}"), "1"),
+                ("SISMEMBER set absent", "0"),
+            ] {
+                let [sent, _] = measure(script, host, (command, answer));
+                assert!(sent < VALUE_BYTES as u64 / 5, "{command:.20} through {host}: {sent}");
+            }
+            assert!(script.sum_counter("engine.block_read_bytes") > disk_bytes);
+        }
+    }
+}
+
+#[test]
+fn simultaneous_reads_of_different_parts_each_get_their_own() {
+    let fields = Vec::from_iter((0..30).map(|number| format!("f{number} {number:0100}")));
+    let gets = (0..30).map(|number| (format!("HGET hash f{number}"), format!("{number:0100}")));
+    let lengths = [("HLEN hash", "130"), ("EXISTS hash", "1"), ("HGET hash absent", "$-1")];
+    let (commands, answers): (Vec<_>, Vec<_>) =
+        gets.chain(lengths.map(|(command, answer)| (command.into(), answer.into()))).unzip();
+    for start in [start, start_available] {
+        let script = &mut start("N=2", None);
+        store_large_values(script);
+        script.redis(0, &format!("HSET hash {}", fields.join(" ")));
+        script.settle();
+        script.set_delay(5000);
+        for host in 0..3 {
+            let read_all = || join_all(commands.iter().map(|it| script.send_redis(host, it)));
+            let before = script.world.peer_network.sent_bytes();
+            assert_eq!(script.block_on(read_all()), answers);
+            let sent = script.world.peer_network.sent_bytes() - before;
+            assert!(sent < VALUE_BYTES as u64 / 2, "{sent} bytes through {host}");
+            let write = format!("HSET hash {:01000} {host}", 0);
+            let write = script.send_redis((host + 1) % 3, &write);
+            assert_eq!(script.block_on(join(write, read_all())).1, answers);
+            script.world.sim.run_for(Duration::from_secs(2));
+        }
+        let ranges = ["GETRANGE string -3 -1", "GETRANGE string -2 -1", "GETRANGE string 0 1"];
+        for host in 0..3 {
+            let reads = join_all(ranges.map(|it| script.send_redis(host, it)));
+            assert_eq!(script.block_on(reads), ["end", "nd", "xx"]);
         }
     }
 }
@@ -105,6 +176,23 @@ fn ordered_change_of_a_part_neither_sends_nor_logs_the_rest() {
         }
         script.while_stopped(&[0, 1, 2], |_| ());
         assert_eq!(["HLEN hash", "SCARD set"].map(|it| script.redis(0, it)), ["107", "100"]);
+    }
+}
+
+#[test]
+fn change_of_a_part_of_a_value_on_disk_does_not_send_the_rest() {
+    let script = &mut start("N=3", None);
+    store_large_values(script);
+    write_to_disk(script);
+    script.while_stopped(&[0, 1, 2], |_| ());
+    script.settle();
+    for (host, step) in [
+        (0, ("APPEND string x", "100001")),
+        (1, ("HSET hash new v", "1")),
+        (2, ("SADD set new", "1")),
+    ] {
+        let [sent, _] = measure(script, host, step);
+        assert!(sent < VALUE_BYTES as u64 / 5, "{step:?}: {sent}");
     }
 }
 

@@ -24,6 +24,8 @@ use crate::{Actor, Hlc, ObjectRef, SiblingRef};
 
 /// A sample has at most one in so many entries, so that few draws repeat a member.
 const ENTRIES_PER_DRAW: u32 = 4;
+/// A smaller object is decoded whole.
+const MIN_CUT_BYTES: usize = 1 << 10;
 
 /// Remembers where the entries of recently read states are.
 #[derive(Debug)]
@@ -49,6 +51,23 @@ impl ExcerptCutter {
     /// The indexes exceed `max_bytes` by at most one of them.
     pub fn new(max_bytes: usize) -> Self {
         ExcerptCutter { states: BTreeMap::new(), bytes: 0, max_bytes }
+    }
+
+    /// [`Self::cut`] for a read, whose encoded selection is empty if it asks for the whole value.
+    #[inline(always)]
+    pub fn cut_for_read(
+        &mut self,
+        key_hash: u64,
+        stored: Option<&[u8]>,
+        selection: &[u8],
+    ) -> Option<Vec<u8>> {
+        let stored = stored.filter(|it| !selection.is_empty() && it.len() >= MIN_CUT_BYTES)?;
+        self.cut_encoded(key_hash, stored, selection)
+    }
+
+    #[inline(never)]
+    fn cut_encoded(&mut self, key_hash: u64, stored: &[u8], selection: &[u8]) -> Option<Vec<u8>> {
+        self.cut(key_hash, stored, &Selection::decode(selection)?)
     }
 
     /// `None` if the reader needs the whole object: for a value of another type, for an outline or a

@@ -65,6 +65,17 @@ impl<'a> Selection<'a> {
         }
     }
 
+    /// The names of all these encoded selections; `None` unless all have names of one type.
+    pub fn unite(selections: impl Iterator<Item = &'a [u8]>) -> Option<Vec<u8>> {
+        let mut united = Vec::new();
+        for selection in selections {
+            let has_same_type = united.first().is_none_or(|kind| selection.first() == Some(kind));
+            matches!(Self::decode(selection)?, Self::Names { .. } if has_same_type).then_some(())?;
+            united.extend_from_slice(selection);
+        }
+        Some(united)
+    }
+
     /// Those of the named members or fields; `None` for a sample.
     pub fn find_prefixes(&self) -> Option<&[&'a [u8]]> {
         match self {

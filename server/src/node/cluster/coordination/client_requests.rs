@@ -22,7 +22,7 @@ use super::forwarders::Forwarder;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Coordinator, Input, RequestInfo};
 use crate::node::message::{
-    ConsensusRequest, CoordinatedRequest, DataBatch, MAX_RECORD_BYTES, Operation,
+    ClientReply, ConsensusRequest, CoordinatedRequest, DataBatch, MAX_RECORD_BYTES, Operation,
 };
 use crate::node::replica_sets::KeyspacePlacement;
 use crate::node::{CoreMessage, NodeEnv, to_micros};
@@ -60,7 +60,8 @@ impl CoordinatedRequest {
 
     fn into_round(self) -> ConsensusRequest {
         let CoordinatedRequest { reply_to, keyspace, n, leaf, key, .. } = self;
-        let operation = rpc::operation::Operation { n, purpose: Purpose::Look, write: None };
+        let (purpose, selection) = (Purpose::Look, reply_to.selection().to_vec());
+        let operation = rpc::operation::Operation { n, purpose, write: None, selection };
         let deadline = self.operation.deadline();
         ConsensusRequest {
             client: Some(reply_to),
@@ -277,7 +278,9 @@ impl<E: NodeEnv> Coordination<E> {
                 ))
             }
             Operation::Get { request, .. } => {
-                Coordinator::Get(GetCoordinator::start(request, &replicas, &mut effects))
+                let selection = info.reply_to.as_deref().map_or(&[][..], ClientReply::selection);
+                let get = GetCoordinator::start(request, &replicas, selection, &mut effects);
+                Coordinator::Get(get)
             }
             Operation::Put { request: put, .. } => {
                 let is_responsive =

@@ -5,7 +5,6 @@ use std::time::Duration;
 use coronet_net::report::Step;
 use coronet_ring::NodeId;
 use coronet_ring::coordinate::Effect;
-use coronet_ring::rpc::Call;
 
 use super::requests::{Input, RequestInfo};
 use crate::node::message::Waiter;
@@ -68,9 +67,7 @@ impl ExplainedTurn {
     pub(super) fn send_steps(mut self, env: &impl NodeEnv, effects: &[Effect]) {
         for effect in effects {
             match effect {
-                Effect::Send { to, request: Call::Read { .. } | Call::MonotonicRead { .. } }
-                    if self.is_tick =>
-                {
+                Effect::Send { to, request } if request.is_read() && self.is_tick => {
                     self.add_step("hedge", *to, "read, because another replica is slow".to_owned());
                 }
                 Effect::Send { to, request } => {

@@ -21,6 +21,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use coronet_probe::{Bug, seeded};
+use coronet_ring::data_types::ExcerptCutter;
 use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::quorum::ReplicaSet;
 use coronet_ring::rpc::{ReplicaError, Reply};
@@ -38,6 +39,9 @@ use crate::node::shard::config::{Limits, ShardConfig};
 use crate::node::{ControlMessage, CoreMessage, LiveSettings, NodeEnv, PendingReply, RespSettings};
 use contention::Contention;
 
+/// The indexes of about 15 million members.
+const MAX_ENTRY_INDEX_BYTES: usize = 4 << 20;
+
 pub(super) struct Context<E: NodeEnv> {
     env: E,
     me: CoreId,
@@ -52,6 +56,7 @@ pub(super) struct Context<E: NodeEnv> {
     counters: Counters,
     contention: Contention,
     interpreter: Interpreter,
+    cutter: RefCell<ExcerptCutter>,
     outbox: RefCell<Outbox<DataBatch>>,
     /// Requests sent on the fast path, by control core.
     fast_requests: Vec<Cell<u64>>,
@@ -64,6 +69,7 @@ impl<E: NodeEnv> Context<E> {
         let control_cores = usize::from(config.control_layout().control_cores);
         Ok(Context {
             interpreter: Interpreter::new(&env),
+            cutter: RefCell::new(ExcerptCutter::new(MAX_ENTRY_INDEX_BYTES)),
             me: env.core(),
             live: Cell::new(config.live),
             resp: Cell::default(),
@@ -102,6 +108,17 @@ impl<E: NodeEnv> Context<E> {
 
     pub fn apply_settings(&self, settings: LiveSettings) {
         self.live.set(settings);
+    }
+
+    /// `None` if the reply is made from the whole object. `hash` covers key and keyspace.
+    #[inline(always)]
+    pub fn cut_excerpt(
+        &self,
+        hash: u64,
+        stored: Option<&[u8]>,
+        selection: &[u8],
+    ) -> Option<Vec<u8>> {
+        self.cutter.borrow_mut().cut_for_read(hash, stored, selection)
     }
 
     pub fn mask_secret(&self) -> MaskSecret {
@@ -188,6 +205,7 @@ impl<E: NodeEnv> Context<E> {
         self.replica_sets.borrow().topology().is_some_and(|it| !it.regions().partners.is_empty())
     }
 
+    #[inline]
     pub fn can_have_imports(&self) -> bool {
         self.replica_sets.borrow().topology().is_some_and(|it| it.regions().can_have_imports())
     }

@@ -109,7 +109,8 @@ impl<E: NodeEnv> Sweeper<E> {
     }
 
     fn start_round(&self, keyspace: &OpenKeyspace<E>, leaf: Subpartition, key: Vec<u8>) {
-        let operation = Operation { n: keyspace.n, purpose: Purpose::Sweep, write: None };
+        let operation =
+            Operation { n: keyspace.n, purpose: Purpose::Sweep, ..Operation::default() };
         self.context.send_consensus_request(ConsensusRequest {
             client: None,
             keyspace: keyspace.id,

@@ -183,12 +183,12 @@ impl<E: NodeEnv> Replica<E> {
         };
         if call.is_refused_if_incomplete()
             && self.store.incomplete().len() > 0
-            && match call {
-                Call::Read { .. } | Call::MonotonicRead { .. } => {
+            && match call.is_read() {
+                true => {
                     self.store.is_incomplete_at(request.subpartition(), &keyspace)
                         && self.store.incomplete().is_lost(partition, &request.key)
                 }
-                _ => self.store.is_incomplete(partition, &keyspace),
+                false => self.store.is_incomplete(partition, &keyspace),
             }
         {
             return self.context.refuse_rpc(rpc_id, ReplicaError::Incomplete);
@@ -219,7 +219,7 @@ impl<E: NodeEnv> Replica<E> {
         match call {
             // A merge that waits for the lock of the key may bring a copy first.
             Call::Apply { .. } => is_fallback(),
-            Call::Read { .. } | Call::MonotonicRead { .. } if is_fallback() => {
+            _ if call.is_read() && is_fallback() => {
                 let mut key = Vec::new();
                 write_engine_key(partition, &request.key, &mut key);
                 let has_copy = keyspace.tree.get_cached(&key, |stored| stored.is_some());

@@ -190,6 +190,9 @@ impl<E: NodeEnv> Replica<E> {
             Call::MonotonicRead { is_whole: true } | Call::Fetch => {
                 self.read_copy(build_read(u32::MAX), &keyspace, &engine_key);
             }
+            Call::ReadPart { selection } => {
+                self.read_part(rpc_id, selection, &keyspace, engine_key)
+            }
             Call::Relay(relayed) => {
                 self.relay.execute_request(&request, relayed, keyspace, engine_key)
             }

@@ -1,4 +1,4 @@
-//! Returns copies, sums and candidates to coordinators.
+//! Returns copies, excerpts, sums and candidates to coordinators.
 
 use std::rc::Rc;
 
@@ -10,12 +10,15 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::ABSENT_HEAD;
+use coronet_ring::coordinate::get::MAX_INLINE_BYTES;
 use coronet_ring::rpc::Reply;
 use coronet_ring::rpc::listing::hash_object;
-use coronet_ring::{Cycle, PartitionId};
+use coronet_ring::{Cycle, PartitionId, key_hash};
 
 use super::Replica;
 use super::header::CallHeader;
+use crate::node::shard::context::Context;
+use crate::node::shard::engine_key::to_user_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::OpenKeyspace;
 use crate::node::{ControlId, NodeEnv};
@@ -90,6 +93,44 @@ impl<E: NodeEnv> Replica<E> {
                 Err(error) => replica.context.refuse_rpc(rpc_id, to_replica_error(&error)),
             }
         });
+    }
+
+    /// Answers a [`ReadPart`](coronet_ring::rpc::Call::ReadPart).
+    pub(super) fn read_part(
+        self: &Rc<Self>,
+        rpc_id: u64,
+        selection: Vec<u8>,
+        keyspace: &OpenKeyspace<E>,
+        key: Vec<u8>,
+    ) {
+        let hash = keyspace.id.bind_hash(key_hash(to_user_key(&key)));
+        let control = self.context.config().control_layout().address_of(ControlId::of_rpc(rpc_id));
+        let build_reply = move |context: &Context<E>, stored: Option<&[u8]>| {
+            let is_long = stored.is_some_and(|it| it.len() > MAX_INLINE_BYTES as usize);
+            match context.cut_excerpt(hash, stored, &selection) {
+                Some(excerpt) => Reply::Excerpt { head: hash_head(stored), excerpt },
+                None if is_long && selection.is_empty() => Reply::Digest(hash_head(stored)),
+                None => Reply::Copy(stored.map(<[u8]>::to_vec)),
+            }
+        };
+        let cached = keyspace.tree.get_cached(&key, |stored| {
+            let has_room = transit::has_room(self.context.env(), stored, || control);
+            has_room.then(|| build_reply(&self.context, stored))
+        });
+        match cached {
+            Ok(CachedRead::Done(Some(reply))) => self.context.send_reply(rpc_id, reply),
+            Ok(CachedRead::Done(None) | CachedRead::NeedsIo(_)) => {
+                let (replica, tree) = (Rc::clone(self), keyspace.tree.clone());
+                self.context.env().spawn(TaskClass::Foreground, async move {
+                    let reply = match replica.store.read_for_core(&tree, &key, control).await {
+                        Ok(stored) => build_reply(&replica.context, stored.as_deref()),
+                        Err(error) => to_replica_error(&error).into(),
+                    };
+                    replica.context.send_reply(rpc_id, reply);
+                });
+            }
+            Err(error) => self.context.refuse_rpc(rpc_id, to_replica_error(&error)),
+        }
     }
 
     pub(super) fn read_copy(

@@ -10,16 +10,16 @@ use std::rc::Rc;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_lsm::{CachedRead, SharedBytes};
 use coronet_probe::{Bug, Promotion, seeded};
-use coronet_ring::consensus::{Decider, DirectEffect};
+use coronet_ring::consensus::{Decider, DirectEffect, find_head_to_confirm};
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::leaves::Contribution;
 use coronet_ring::quorum::AckSummary;
-use coronet_ring::rpc::operation::{Operation, Verdict};
+use coronet_ring::rpc::operation::{Operation, Verdict, Write};
 use coronet_ring::rpc::register::{Content, Register};
 use coronet_ring::rpc::step::{ShortStep, StoreRole};
 use coronet_ring::rpc::{CoordinationError, Durability};
 use coronet_ring::{Actor, Dot, ObjectRef, key_hash};
-use futures_util::future::select;
+use futures_util::future::{join, select};
 
 use crate::node::differences::find_difference;
 use crate::node::message::{
@@ -169,7 +169,17 @@ impl<E: NodeEnv> DirectRounds<E> {
         let (env, id) = (self.context.env(), RegisterId::of_leaf(keyspace, request.leaf));
         let engine_key = build_engine_key(request.leaf.partition, &request.key);
         let load = async {
-            self.store.load_for_round(keyspace, id, &engine_key).await;
+            // After a failure, the decision finds the copy missing.
+            let Some(write) = &request.operation.write else {
+                return drop(keyspace.tree.load_value(&engine_key).await);
+            };
+            match write.ignores_values() {
+                true => self.store.load_for_round(keyspace, id, &engine_key).await,
+                false => {
+                    let value = keyspace.tree.load_value(&engine_key);
+                    let _ = join(self.store.registers().load(id), value).await;
+                }
+            }
             if !self.store.registers().is_durable(id) {
                 // After a failure the leaf is still not durable.
                 let _ = self.store.engine().sync_wal().await;
@@ -223,14 +233,15 @@ impl<E: NodeEnv> DirectRounds<E> {
         (now, max_bytes): (Nanos, usize),
     ) -> Result<Decided, Obstacle> {
         let is_alone = self.admit_write(request, keyspace, now).ok_or(Obstacle::NeedsProposer)?;
+        let Some(write) = &request.operation.write else {
+            return self.look(request, keyspace);
+        };
         let (store, id) = (&*self.store, RegisterId::of_leaf(keyspace, request.leaf));
         let (registers, competition) = (store.registers(), store.competition());
         let engine_key = &build_engine_key(request.leaf.partition, &request.key);
         if competition.find_round(id).is_some() || store.doubts().is_open(keyspace.id, &request.key)
         {
-            if request.operation.write.is_some() {
-                competition.record_collision(id, now);
-            }
+            competition.record_collision(id, now);
             return Err(Obstacle::NeedsProposer);
         }
         if competition.is_contended(id, now)
@@ -262,11 +273,10 @@ impl<E: NodeEnv> DirectRounds<E> {
         let read = keyspace.tree.get_latest_cached(engine_key, |copy| {
             let bytes = copy.map_or(0, <[u8]>::len);
             if bytes > MAX_RECORD_BYTES {
-                self.admit_large_copy(request, id, (bytes, now))?;
+                self.admit_large_copy(write, id, (bytes, now))?;
             }
             (bytes <= max_bytes).then_some(()).ok_or(Obstacle::Size)?;
-            let decision =
-                decider.decide(&request.operation, (key_hash(&request.key), copy), &mut register);
+            let decision = decider.decide(write, (key_hash(&request.key), copy), &mut register);
             let (verdict, effect) = decision.ok_or(Obstacle::NeedsProposer)?;
             let replaced = match &effect {
                 DirectEffect::Write { object, .. } if is_alone => self.replace_only_copy(
@@ -303,10 +313,43 @@ impl<E: NodeEnv> DirectRounds<E> {
         Ok(Decided { verdict, effect, register, is_alone, replaced })
     }
 
+    /// A read that another node has forwarded. Like one of this node's clients, it needs no register.
+    fn look(
+        &self,
+        request: &ConsensusRequest,
+        keyspace: &OpenKeyspace<E>,
+    ) -> Result<Decided, Obstacle> {
+        let ConsensusRequest { key, leaf, operation, .. } = request;
+        if self.store.doubts().find(keyspace.id, key).is_some() && !seeded(Bug::RequestPassesDoubt)
+        {
+            return Err(Obstacle::NeedsProposer);
+        }
+        let hash = keyspace.id.bind_hash(key_hash(key));
+        let tested_at = self.store.engine().wall_micros() / 1000;
+        let read = keyspace.tree.get_cached(&build_engine_key(leaf.partition, key), |copy| {
+            let excerpt = self.context.cut_excerpt(hash, copy, &operation.selection);
+            // Only a proposer bounds the large values that wait for their clients.
+            let found = excerpt.as_deref().or(copy);
+            found.is_none_or(|found| found.len() <= MAX_RECORD_BYTES).then_some(())?;
+            Some(Decided {
+                effect: DirectEffect::Read { head: find_head_to_confirm(copy, tested_at)? },
+                verdict: Verdict { written: None, found: found.map(<[u8]>::to_vec), tested_at },
+                register: Register::default(),
+                is_alone: false,
+                replaced: Replaced::default(),
+            })
+        });
+        match read {
+            Ok(CachedRead::Done(Some(decided))) => Ok(decided),
+            Ok(CachedRead::NeedsIo(_)) => Err(Obstacle::Disk),
+            Ok(CachedRead::Done(None)) | Err(_) => Err(Obstacle::NeedsProposer),
+        }
+    }
+
     /// A proposer applies the writes that wait for one key together, at the cost of one copy.
     fn admit_large_copy(
         &self,
-        request: &ConsensusRequest,
+        write: &Write,
         id: RegisterId,
         (bytes, now): (usize, Nanos),
     ) -> Result<(), Obstacle> {
@@ -315,9 +358,8 @@ impl<E: NodeEnv> DirectRounds<E> {
         if is_hot {
             competition.record_collision(id, now);
         }
-        let write = request.operation.write.as_ref();
         let is_admitted = !is_hot
-            && write.is_some_and(|it| !it.returns_whole_value())
+            && !write.returns_whole_value()
             && bytes <= MAX_DIRECT_BYTES
             && competition.has_room(bytes);
         is_admitted.then_some(()).ok_or(Obstacle::NeedsProposer)

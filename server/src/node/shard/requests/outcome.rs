@@ -66,6 +66,10 @@ impl<E: NodeEnv> Requests<E> {
             RequestOutcome::Read { object, acks } => {
                 (Ok(Success::Read(FoundObject { object, tested_at: None })), acks)
             }
+            RequestOutcome::Excerpt { excerpt, acks } => (
+                Ok(Success::Confirmed(FoundObject { object: Some(excerpt), tested_at: None })),
+                acks,
+            ),
             RequestOutcome::Decided { verdict, acks } => {
                 (interpret_verdict(client, verdict, self.context.config().context_secret), acks)
             }

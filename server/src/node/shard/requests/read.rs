@@ -159,7 +159,7 @@ impl<E: NodeEnv> Reads<E> {
         write_engine_key(key.leaf.partition, key.key, engine_key);
         let start = out.len();
         let read = keyspace.tree.get_cached(engine_key, |stored| {
-            let excerpt = self.replies.cut_excerpt(key.hash, stored, request.selection);
+            let excerpt = self.context.cut_excerpt(key.hash, stored, request.selection);
             let stored = excerpt.as_deref().or(stored);
             let has_room = !reply.is_forwarded
                 || transit::has_room(self.context.env(), stored, || reply.to.core);
@@ -287,16 +287,15 @@ impl<E: NodeEnv> Reads<E> {
         selection: &[u8],
         copy: Option<&[u8]>,
     ) -> bool {
-        let excerpt = self.replies.cut_excerpt(target.key.hash, copy, selection);
+        let excerpt = self.context.cut_excerpt(target.key.hash, copy, selection);
         let is_large = match &excerpt {
             Some(excerpt) => excerpt.len() > MAX_EXCERPT_BYTES,
             None => copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES),
         };
-        let is_ordered = target.reply.to.route.is_linearizable();
-        let tested_at = is_ordered.then(|| self.store.engine().wall_micros() / 1000);
-        let head =
-            tested_at.map_or_else(|| Some(hash_head(copy)), |now| find_head_to_confirm(copy, now));
-        let Some(head) = head.filter(|_| !is_large) else { return false };
+        let Some((head, tested_at)) = self.find_head(target.reply, copy).filter(|_| !is_large)
+        else {
+            return false;
+        };
         self.router.start_fast_request(target, |batch| {
             let selection = excerpt.is_some().then(|| batch.arena.push(selection));
             let copy = excerpt.as_deref().or(copy);
@@ -307,28 +306,28 @@ impl<E: NodeEnv> Reads<E> {
         true
     }
 
-    /// [`Self::try_fast_path`] for an ordered read of any size. The caller retains the copy for its reply.
-    fn confirm_head(
-        &self,
-        target: &KeyTarget<'_, E>,
-        get: &GetRequest,
-        selection: &[u8],
-        copy: &[u8],
-    ) -> bool {
-        let now = self.store.engine().wall_micros() / 1000;
-        let Some(head) = find_head_to_confirm(Some(copy), now) else { return false };
+    /// [`Self::try_fast_path`] for a copy of any size, which the caller retains for its reply. If the
+    /// replicas differ, the outcome has the whole object.
+    fn confirm_head(&self, target: &KeyTarget<'_, E>, get: &GetRequest, copy: &[u8]) -> bool {
+        let Some((head, tested_at)) = self.find_head(target.reply, Some(copy)) else {
+            return false;
+        };
         self.router.start_fast_request(target, |batch| {
-            let (copy, selection) =
-                (Some(batch.arena.push(&[])), Some(batch.arena.push(selection)));
-            FastOperation::Get(FastGet {
-                request: get.clone(),
-                copy,
-                head,
-                selection,
-                tested_at: Some(now),
-            })
+            let empty = Some(batch.arena.push(&[]));
+            let request = get.clone();
+            FastOperation::Get(FastGet { request, copy: empty, head, selection: empty, tested_at })
         });
         true
+    }
+
+    /// What other replicas confirm, and the time of an ordered read. `None` if that needs a round.
+    #[inline(always)]
+    fn find_head(&self, reply: &PendingReply, copy: Option<&[u8]>) -> Option<(u64, Option<u64>)> {
+        if !reply.to.route.is_linearizable() {
+            return Some((hash_head(copy), None));
+        }
+        let now = self.store.engine().wall_micros() / 1000;
+        Some((find_head_to_confirm(copy, now)?, Some(now)))
     }
 
     pub(super) fn confirm_cached_copy(
@@ -453,7 +452,7 @@ impl<E: NodeEnv> Reads<E> {
             };
             let written = stored.map_err(to_error).and_then(|stored| {
                 let stored = self
-                    .replies
+                    .context
                     .cut_excerpt(client.hash, stored.as_deref(), client.selection())
                     .or(stored);
                 write_reply(reply, &reply.build_header(Status::Ok), view, stored.as_deref(), out)

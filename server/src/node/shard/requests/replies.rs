@@ -1,6 +1,5 @@
 //! Gives the completion of a request to its waiter, and encodes it for a client.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
@@ -10,7 +9,6 @@ use coronet_net::codec::{
 };
 use coronet_net::{ErrorCode, FrameWriter, ReplyHeader, Status};
 use coronet_ring::coordinate::outcome::{FeedPage, Page};
-use coronet_ring::data_types::{ExcerptCutter, Selection};
 use coronet_ring::rpc::operation::Verdict;
 use coronet_ring::{Conflicts, Hlc, KeyspaceId, ObjectError, ObjectRef, PartitionId, key_hash};
 
@@ -25,16 +23,10 @@ use crate::node::shard::object_view::ObjectView;
 use crate::node::shard::store::EngineReader;
 use crate::node::{NodeEnv, PendingReply};
 
-/// Per data core: the indexes of about 15 million members.
-const MAX_ENTRY_INDEX_BYTES: usize = 4 << 20;
-/// A smaller object is decoded whole.
-const MIN_CUT_BYTES: usize = 1 << 10;
-
 pub(super) struct Replies<E: NodeEnv> {
     context: Rc<Context<E>>,
     engine: EngineReader<E>,
     connections: Rc<Connections<E>>,
-    cutter: RefCell<ExcerptCutter>,
 }
 
 impl<E: NodeEnv> Replies<E> {
@@ -47,7 +39,6 @@ impl<E: NodeEnv> Replies<E> {
             context: Rc::clone(context),
             engine: engine.clone(),
             connections: Rc::clone(connections),
-            cutter: RefCell::new(ExcerptCutter::new(MAX_ENTRY_INDEX_BYTES)),
         }
     }
 
@@ -81,14 +72,18 @@ impl<E: NodeEnv> Replies<E> {
         }
     }
 
-    /// Like [`Self::relay`], for an object. Each client gets its own excerpt, if there is room for it.
-    pub(super) fn relay_object(&self, client: &ClientReply, completion: &Completion) {
+    /// Like [`Self::relay`], for an object. The client gets it, or its excerpt, if there is room for that.
+    pub(super) fn relay_object(
+        &self,
+        client: &ClientReply,
+        completion: &Completion,
+        excerpt: Option<&[u8]>,
+    ) {
         let Ok(Success::Read(found) | Success::Confirmed(found)) = &completion.result else {
             return self.relay(client, completion);
         };
         let (reply, env) = (&client.reply, self.context.env());
-        let excerpt = completion.result.as_ref().ok().and_then(|it| self.cut_found(client, it));
-        let object = excerpt.as_deref().or(found.object.as_deref());
+        let object = excerpt.or(found.object.as_deref());
         let header = reply.build_quorum_header(Status::Ok, &completion.acks, env.now());
         self.connections.send_reply(reply, |out| {
             let written = self.check_room(reply, object).and_then(|()| {
@@ -146,27 +141,10 @@ impl<E: NodeEnv> Replies<E> {
         ObjectView { now: millis.unwrap_or(view.now), ..view }
     }
 
-    /// `None` if the reply is made from the whole object. `hash` covers key and keyspace.
-    #[inline(always)]
-    pub(super) fn cut_excerpt(
-        &self,
-        hash: u64,
-        stored: Option<&[u8]>,
-        selection: &[u8],
-    ) -> Option<Vec<u8>> {
-        let stored = stored.filter(|it| !selection.is_empty() && it.len() >= MIN_CUT_BYTES)?;
-        self.cut_large_object(hash, stored, selection)
-    }
-
     /// Cutting an excerpt again would replace the index of its object.
-    fn cut_found(&self, client: &ClientReply, success: &Success) -> Option<Vec<u8>> {
+    pub(super) fn cut_found(&self, client: &ClientReply, success: &Success) -> Option<Vec<u8>> {
         let Success::Read(found) = success else { return None };
-        self.cut_excerpt(client.hash, found.object.as_deref(), client.selection())
-    }
-
-    #[inline(never)]
-    fn cut_large_object(&self, hash: u64, stored: &[u8], selection: &[u8]) -> Option<Vec<u8>> {
-        self.cutter.borrow_mut().cut(hash, stored, &Selection::decode(selection)?)
+        self.context.cut_excerpt(client.hash, found.object.as_deref(), client.selection())
     }
 
     fn write_completion(&self, client: &ClientReply, completion: &Completion, out: &mut Vec<u8>) {

@@ -242,14 +242,14 @@ impl<E: NodeEnv> Router<E> {
         }
         let is_look = write.is_none() && client.reply.to.route.order != Order::Requested;
         let purpose = if is_look { Purpose::Look } else { Purpose::Decision };
-        let is_write = write.is_some();
+        let (is_write, selection) = (write.is_some(), client.selection().to_vec());
         let request = ConsensusRequest {
             client: Some(Box::new(client)),
             keyspace: keyspace.id,
             leaf: key.leaf,
             key: key.key.to_vec(),
             deadline,
-            operation: operation::Operation { n: keyspace.n, purpose, write },
+            operation: operation::Operation { n: keyspace.n, purpose, write, selection },
             forwarded_as: None,
             has_lost_attempt: false,
             highest_ballot: 0,

@@ -17,8 +17,11 @@ pub(super) fn interpret_verdict(
 ) -> Result<Success, RequestError> {
     let to = client.address();
     if to.op == Op::Get.to_u8() || to.op == Op::MultiGet.to_u8() {
-        let tested_at = Some(verdict.tested_at);
-        return Ok(Success::Read(FoundObject { object: verdict.found, tested_at }));
+        let found = FoundObject { object: verdict.found, tested_at: Some(verdict.tested_at) };
+        return Ok(match client.selection() {
+            [] => Success::Read(found),
+            _ => Success::Confirmed(found),
+        });
     }
     if to.route.order == Order::Requested {
         return Ok(Success::Decided(verdict));

@@ -137,8 +137,13 @@ impl<E: NodeEnv> TreeReader<E> {
     pub async fn load(&self, key: &[u8]) -> Result<()> {
         match self.can_have_heads() {
             true => self.0.get_latest_or_head(key, &|_| true).await.map(drop),
-            false => self.0.get_with(key, |_| ()).await,
+            false => self.load_value(key).await,
         }
+    }
+
+    /// Reads a key into the cache with its value.
+    pub async fn load_value(&self, key: &[u8]) -> Result<()> {
+        self.0.get_with(key, |_| ()).await
     }
 
     /// Reads a key into the cache with its value, and returns that. `None` also after a failure.

@@ -279,7 +279,7 @@ impl<E: NodeEnv> Registers<E> {
         self.short.find(id).map(|it| it.ballot).or_else(|| Some(self.find_latest(id)?.ballot))
     }
 
-    pub(super) async fn load(&self, id: RegisterId) -> Result<()> {
+    pub async fn load(&self, id: RegisterId) -> Result<()> {
         if self.committed.find(id).is_some() {
             return Ok(());
         }

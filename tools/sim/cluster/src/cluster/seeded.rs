@@ -46,6 +46,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::ChangedKeyspaceNotSearched,
         Bug::EntryIndexOutdated,
         Bug::ExcerptRepairsReplica,
+        Bug::ExcerptIgnoresHead,
         Bug::ReplaySeparatesPatch,
         Bug::PinnedRevisionFreed,
         Bug::VisibleValueReused,

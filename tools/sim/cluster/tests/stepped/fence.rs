@@ -251,7 +251,12 @@ fn build_reads(monotonic: bool) -> Vec<Call> {
     let (quorum, mode) = (QuorumSize::All, QuorumMode::Strict);
     let request = GetRequest { quorum, mode, monotonic, deadline: 9, hedge_at: 9, failover_at: 9 };
     let mut effects = Vec::new();
-    GetCoordinator::start(request, &ReplicaSet { replicas, ..ReplicaSet::default() }, &mut effects);
+    GetCoordinator::start(
+        request,
+        &ReplicaSet { replicas, ..ReplicaSet::default() },
+        &[],
+        &mut effects,
+    );
     let to_request = |effect| match effect {
         Effect::Send { request, .. } => request,
         other => panic!("expected a request, got {other:?}"),

@@ -36,7 +36,7 @@ fn start_get(requests: &mut Coordinators, bytes: usize) -> u64 {
     };
     let partition = PartitionId(0);
     let replicas = ThreeReplicas.replicas(Subpartition::whole(partition));
-    let get = Coordinator::Get(GetCoordinator::start(get, &replicas, &mut Vec::new()));
+    let get = Coordinator::Get(GetCoordinator::start(get, &replicas, &[], &mut Vec::new()));
     let (core, arrived) = (CoreId(0), Nanos(0));
     let (waiter, route, tag) = Default::default();
     let to = ReplyAddress {

@@ -1,9 +1,11 @@
 //! The quorum reads that wait for one large value share a single read of its replicas.
 //!
-//! The reads of a key with the same quorum form a *series*. One read of the replicas runs at a time,
-//! and the next one serves all that have arrived meanwhile, each with its own excerpt. The running reads
-//! of all series have a window of bytes, by the size of the recent values; the others wait in line,
-//! or are refused as "busy" if they could not finish in time.
+//! The reads of a key with the same quorum and the same kind of selection form a *series*. One read of the
+//! replicas runs at a time, and the next one serves all that have arrived meanwhile, each with its own excerpt.
+//! It fetches only what they select together, unless that is much or has no single excerpt.
+//!
+//! The running reads of all series have a window of bytes, by the size of the recent values; the others wait
+//! in line, or are refused as "busy" if they could not finish in time.
 //!
 //! Invariant: a request shares only a read that has started after its arrival, so it misses no write
 //! that a read of its own would find. Decision 0087 has the reasons.
@@ -16,12 +18,13 @@ use std::time::Duration;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::get::GetRequest;
+use coronet_ring::data_types::{ExcerptCutter, Selection};
 use coronet_ring::{KeyspaceId, Subpartition};
 use futures_util::future::{maybe_done, select};
 
-use super::Reads;
+use super::{DiskRead, Reads};
 use crate::node::counters::count;
-use crate::node::message::{ClientReply, Operation};
+use crate::node::message::{ClientReply, MAX_RECORD_BYTES, Operation, ReplyDetail};
 use crate::node::overload::expected_size::ExpectedSize;
 use crate::node::shard::completion::{FoundObject, Success};
 use crate::node::shard::connections::MIN_LARGE_BYTES;
@@ -40,11 +43,15 @@ const MAX_HOLD_TIME: Duration = Duration::from_millis(250);
 const WINDOW_BYTES: usize = 32 << 20;
 /// Hedges and failovers wait for the running reads to pass at 20 MB/s, or they would triple their load.
 const TRANSFER_NANOS_PER_BYTE: u64 = 50;
+/// About 300 short names, whose excerpt still fits into a record.
+const MAX_UNITED_BYTES: usize = MAX_RECORD_BYTES / 4;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Series {
     keyspace: KeyspaceId,
     key: Vec<u8>,
+    /// The first byte of the selection.
+    kind: Option<u8>,
     /// As the requests state them; Redis clients have other defaults.
     terms: (coronet_net::Quorum, coronet_net::Consistency),
     is_redis: bool,
@@ -65,6 +72,26 @@ struct SharedRead<E: NodeEnv> {
     members: Vec<Member>,
 }
 
+impl<E: NodeEnv> SharedRead<E> {
+    fn list_selections(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        self.members.iter().map(|member| member.client.selection())
+    }
+
+    fn has_different_selections(&self) -> bool {
+        self.list_selections().zip(self.list_selections().skip(1)).any(|(one, next)| one != next)
+    }
+
+    /// What serves all members; empty for the whole value.
+    fn unite_selections(&self) -> Vec<u8> {
+        let mut all = self.list_selections();
+        if !self.has_different_selections() {
+            return all.next().unwrap_or_default().to_vec();
+        }
+        let is_short = all.clone().map(<[u8]>::len).sum::<usize>() <= MAX_UNITED_BYTES;
+        is_short.then(|| Selection::unite(all)).flatten().unwrap_or_default()
+    }
+}
+
 impl<E: NodeEnv> Work for SharedRead<E> {
     type Series = Series;
 
@@ -83,7 +110,7 @@ impl<E: NodeEnv> Work for SharedRead<E> {
 
 struct RunningRead {
     task: u32,
-    /// The whole copy, while the fast path has only its head, or the excerpt of one of several members.
+    /// The whole copy, while the fast path has only its head.
     own_copy: Option<Vec<u8>>,
     expected_bytes: usize,
     started_at: Nanos,
@@ -160,6 +187,7 @@ impl<E: NodeEnv> Reads<E> {
         let series = Series {
             keyspace: keyspace.id,
             key: key.key.to_vec(),
+            kind: request.selection.first().copied(),
             terms: (request.header.r, request.header.consistency),
             is_redis: reply.to.route.is_redis(),
             is_linearizable: reply.to.route.is_linearizable(),
@@ -212,7 +240,8 @@ impl<E: NodeEnv> Reads<E> {
         let expected_bytes = self.shared.estimate_bytes(&client.reply);
         self.shared.running_bytes.update(|total| total + expected_bytes);
         let started_at = env.now();
-        let for_task = ClientReply { reply, detail: client.detail.clone(), ..*client };
+        let detail = ReplyDetail::of_selection(&read.unite_selections());
+        let for_task = ClientReply { reply, detail, ..*client };
         let own_copy = self.ask_replicas(&read, for_task, request).unwrap_or_else(|error| {
             self.connections.tasks().complete(task, error.into());
             None
@@ -223,7 +252,7 @@ impl<E: NodeEnv> Reads<E> {
 
     /// Returns [`RunningRead::own_copy`].
     fn ask_replicas(
-        &self,
+        self: &Rc<Self>,
         read: &SharedRead<E>,
         client: ClientReply,
         request: GetRequest,
@@ -238,22 +267,33 @@ impl<E: NodeEnv> Reads<E> {
         {
             let ClientReply { ref reply, conflicts, .. } = client;
             let target = KeyTarget { keyspace, key, reply, conflicts };
+            let (can_be_fast, selection) =
+                (self.can_use_fast_path(&request, reply), client.selection());
+            let is_ordered = reply.to.route.is_linearizable();
+            let can_confirm_head = can_be_fast && (is_ordered || read.series.kind.is_some());
             let mut is_fast = false;
             let to = || self.router.find_coordinator(key);
             own_copy = self.use_cached_copy(keyspace, key, to, |copy| {
-                let (can_be_fast, selection) =
-                    (self.can_use_fast_path(&request, reply), client.selection());
                 let is_in_batch =
                     can_be_fast && self.try_fast_path(&target, &request, selection, copy);
-                let confirm = |copy| self.confirm_head(&target, &request, selection, copy);
-                is_fast = is_in_batch
-                    || (can_be_fast
-                        && reply.to.route.is_linearizable()
-                        && copy.is_some_and(confirm));
-                copy.filter(|_| !is_in_batch || read.members.len() > 1).map(<[u8]>::to_vec)
+                let confirm = |copy| self.confirm_head(&target, &request, copy);
+                is_fast = is_in_batch || (can_confirm_head && copy.is_some_and(confirm));
+                copy.filter(|_| !is_in_batch).map(<[u8]>::to_vec)
             })?;
             if is_fast {
                 return Ok(own_copy.flatten());
+            }
+            // The promises of a round would carry the whole value.
+            if own_copy.is_none() && can_be_fast && is_ordered && !selection.is_empty() {
+                self.start_disk_read(DiskRead {
+                    reads: Rc::clone(self),
+                    keyspace: Rc::clone(&read.keyspace),
+                    engine_key: self.engine_key.take(),
+                    client,
+                    request: Some(request),
+                    needs_quorum: true,
+                });
+                return Ok(None);
             }
         }
         let operation = Operation::Get { request, own_copy };
@@ -271,6 +311,8 @@ impl<E: NodeEnv> Reads<E> {
         {
             read.combine(later);
         }
+        // The cutter of the core would lose its index of the whole object.
+        let mut cutter = read.has_different_selections().then(|| ExcerptCutter::new(usize::MAX));
         self.shared.waiting.borrow_mut().advance_series(read.series);
         self.start_waiting();
         completed.as_mut().await;
@@ -288,11 +330,19 @@ impl<E: NodeEnv> Reads<E> {
         }
         let window_bytes = WINDOW_BYTES.max(self.shared.running_bytes.get());
         self.shared.pace.borrow_mut().record(env.now().since(started_at), window_bytes);
-        for (at, member) in read.members.iter().enumerate() {
+        for (at, Member { client, .. }) in read.members.iter().enumerate() {
             if at > 0 {
                 env.coop().await;
             }
-            self.replies.relay_object(&member.client, &completion);
+            let excerpt = match (&completion.result, &mut cutter) {
+                (Ok(Success::Confirmed(united)), Some(cutter)) => {
+                    cutter.cut_for_read(client.hash, united.object.as_deref(), client.selection())
+                }
+                (result, _) => {
+                    result.as_ref().ok().and_then(|it| self.replies.cut_found(client, it))
+                }
+            };
+            self.replies.relay_object(client, &completion, excerpt.as_deref());
         }
         self.shared.running_bytes.update(|total| total - expected_bytes);
         self.start_waiting();
