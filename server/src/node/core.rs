@@ -194,6 +194,9 @@ impl<E: NodeEnv> NodeCore<E> {
         match message {
             ControlMessage::Coordinate(request) => coordination.coordinate_request(*request),
             ControlMessage::Propose(request) => coordination.start_proposer(*request),
+            ControlMessage::Applied { forwarded_as, outcome } => {
+                coordination.reply_to_client(forwarded_as, *outcome);
+            }
             ControlMessage::Batch(batch) => coordination.on_batch(&batch),
             ControlMessage::Response { rpc_id, response } => {
                 coordination.on_response(rpc_id, response)

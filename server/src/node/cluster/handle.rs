@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
+use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::rpc::Reply;
 
 use super::Cluster;
@@ -35,6 +36,11 @@ impl<E: NodeEnv> CoordinationHandle<E> {
 
     pub(in crate::node) fn start_proposer(&self, request: ConsensusRequest) {
         self.borrow().start_proposer(request);
+        self.finish_update();
+    }
+
+    pub(in crate::node) fn reply_to_client(&self, id: u64, outcome: RequestOutcome) {
+        self.borrow().reply_to_client(id, outcome);
         self.finish_update();
     }
 

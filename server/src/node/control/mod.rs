@@ -160,6 +160,7 @@ impl<E: NodeEnv> Control<E> {
             // `NodeCore` passes these to the coordination of its control core.
             ControlMessage::Coordinate(_)
             | ControlMessage::Propose(_)
+            | ControlMessage::Applied { .. }
             | ControlMessage::Batch(_)
             | ControlMessage::Response { .. }
             | ControlMessage::ResponseLost { .. } => {}

@@ -116,6 +116,23 @@ pub enum Sequel {
     PlainDeletion,
 }
 
+impl ReplyAddress {
+    /// For a read whose outcome a core takes itself.
+    pub fn of_core(core: CoreId, now: Nanos) -> Self {
+        ReplyAddress {
+            core,
+            waiter: Waiter::Client,
+            conn: ConnId(0),
+            request_id: 0,
+            op: coronet_net::Op::Get.to_u8(),
+            arrived: now,
+            cost: 0,
+            route: Route::default(),
+            tag: RequestTag::default(),
+        }
+    }
+}
+
 impl ReplyDetail {
     /// `selection` is empty for a whole value.
     #[inline]

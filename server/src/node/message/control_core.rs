@@ -8,6 +8,7 @@ use coronet_net::report::ReportKind;
 use coronet_ring::coordinate::feed::FeedRequest;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::list::ListRequest;
+use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::rpc::{Advertisement, AppliedWrite, PutOptions, PutRequest, Reply};
 use coronet_ring::{CoreId, Cycle, KeyspaceId, Micros, NodeId, PartitionId, Subpartition, rpc};
 
@@ -19,11 +20,16 @@ use super::{
 use crate::node::counters::{ClientStats, CoordinationCounters, CoreStats};
 use crate::node::monitor::{CoreCondition, CoreReport, Viewer};
 
-/// The first five variants go to any control core, the others to the primary one.
+/// The first six variants go to any control core, the others to the primary one.
 #[derive(Debug)]
 pub enum ControlMessage {
     Coordinate(Box<CoordinatedRequest>),
     Propose(Box<ConsensusRequest>),
+    /// An inquiry has found the write applied that another node has forwarded under this id.
+    Applied {
+        forwarded_as: u64,
+        outcome: Box<RequestOutcome>,
+    },
     /// The requests and answers of the fast path.
     Batch(Arc<DataBatch>),
     /// A data core's response to a [`ShardRequest`].

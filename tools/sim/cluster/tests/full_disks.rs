@@ -1,8 +1,11 @@
 //! Rounds on full disks: reads and deletions succeed, and a write that nobody has is refused.
 
+use std::time::Duration;
+
 use coronet_net::codec::Request;
 use coronet_net::report::ReportKind;
 use coronet_probe::Bug;
+use coronet_ring::consensus::find_leader;
 use coronet_ring::key_hash;
 use coronet_ring::leaves::leaf_of;
 use coronet_sim::Faults;
@@ -78,4 +81,22 @@ fn writes_that_two_full_disks_refuse_do_not_appear_when_there_is_room_again() {
     for (_, key) in refused {
         assert_eq!(script.redis(1, &format!("SET {key} later NX")), "OK");
     }
+}
+
+/// A full node forwards its writes. The direct round of the leader gives up on the slow disk, which
+/// then holds the proposal. A retry could not tell what the script has returned.
+#[test]
+fn forwarded_script_whose_direct_round_is_abandoned_gets_its_result() {
+    let (mut script, _) = start_full(&[2], None);
+    let nodes = [0, 1, 2].map(|host| script.find_node(host));
+    let is_led = |key: &Vec<u8>| find_leader(key, nodes.into_iter()) == Some(nodes[0]);
+    let key = String::from_utf8(build_keys("count", 50).into_iter().find(is_led).unwrap()).unwrap();
+    let command = &format!("EVAL return(redis.call('INCR',KEYS[1])) 1 {key}");
+    assert_eq!(script.redis(0, command), "1");
+    script.settle();
+    let abandoned = script.read_counter(0, "cluster.promoted_requests");
+    script.world.hosts[1].env.hang_disk(Duration::from_millis(400));
+    assert_eq!(script.redis(2, command), "2");
+    assert_eq!(script.read_counter(0, "cluster.promoted_requests"), abandoned + 1);
+    assert_eq!(script.redis(1, &format!("GET {key}")), "2");
 }

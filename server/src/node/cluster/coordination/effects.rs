@@ -283,7 +283,7 @@ impl<E: NodeEnv> Coordination<E> {
         tables.any(|table| table.node(self.me).is_some())
     }
 
-    pub(super) fn reply_to_client(&mut self, id: u64, outcome: RequestOutcome) {
+    pub fn reply_to_client(&mut self, id: u64, outcome: RequestOutcome) {
         if let Some(reply_to) = self.requests.take_reply_address(id) {
             return self.send_outcome(reply_to, outcome);
         }

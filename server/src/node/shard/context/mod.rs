@@ -21,6 +21,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use coronet_probe::{Bug, seeded};
+use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::data_types::ExcerptCutter;
 use coronet_ring::gossip::mask_secret::MaskSecret;
 use coronet_ring::quorum::ReplicaSet;
@@ -245,6 +246,13 @@ impl<E: NodeEnv> Context<E> {
         let to = self.config.control_layout().address_of(control);
         self.outbox.borrow_mut().flush_to(&self.env, to);
         self.env.send(to, CoreMessage::Control(ControlMessage::Propose(Box::new(request))));
+    }
+
+    pub fn reply_to_forwarder(&self, forwarded_as: u64, outcome: RequestOutcome) {
+        let to = self.config.control_layout().address_of(ControlId::of_rpc(forwarded_as));
+        let message = ControlMessage::Applied { forwarded_as, outcome: Box::new(outcome) };
+        self.outbox.borrow_mut().flush_to(&self.env, to);
+        self.env.send(to, CoreMessage::Control(message));
     }
 
     /// Whether this node is its whole cluster. It then orders all requests without rounds.

@@ -24,7 +24,7 @@ use futures_util::future::{join, select};
 use crate::node::differences::find_difference;
 use crate::node::message::{
     Arena, ClientReply, ConsensusRequest, DirectRound, DirectStep, Inquiry, MAX_DIRECT_BYTES,
-    MAX_RECORD_BYTES, ReplyDetail,
+    MAX_RECORD_BYTES, ReplyAddress, ReplyDetail,
 };
 use crate::node::shard::context::{Context, READ_FAILOVER_DELAY};
 use crate::node::shard::engine_key::{StoredEntry, build_engine_key};
@@ -110,17 +110,18 @@ impl<E: NodeEnv> DirectRounds<E> {
             return self.start_proposer(request);
         };
         let write = ConsensusRequest { has_lost_attempt: true, ..request };
-        let (Some(client), Some(&actor), Ok(proposal)) =
-            (&write.client, self.actor.get(), ObjectRef::skim(proposal))
-        else {
+        let (Some(&actor), Ok(proposal)) = (self.actor.get(), ObjectRef::skim(proposal)) else {
             return self.start_proposer(write);
         };
-        let client = ClientReply::without_values(client.reply.clone());
+        let for_core = || self.context.new_reply(ReplyAddress::of_core(self.context.me(), now), 0);
+        let reply = write.client.as_ref().map_or_else(for_core, |client| client.reply.clone());
+        let client = ClientReply::without_values(reply);
         let read = ConsensusRequest {
             client: None,
             key: write.key.clone(),
             deadline: to_micros(now).midpoint(write.deadline),
             operation: Operation { n: write.operation.n, ..Operation::default() },
+            forwarded_as: None,
             has_lost_attempt: false,
             ..write
         };

@@ -23,13 +23,12 @@ use crate::node::shard::store::{ClientAck, LoneVerdict};
 impl<E: NodeEnv> Requests<E> {
     pub fn on_outcome(&self, client: &ClientReply, outcome: RequestOutcome) {
         if let ReplyDetail::Inquiry(inquiry) = &client.detail {
-            let applied = self.router.direct().end_inquiry(inquiry, outcome);
-            return inquiry
-                .write
-                .client
-                .iter()
-                .zip(applied)
-                .for_each(|(it, outcome)| self.on_outcome(it, outcome));
+            let Some(applied) = self.router.direct().end_inquiry(inquiry, outcome) else { return };
+            return match (&inquiry.write.client, inquiry.write.forwarded_as) {
+                (Some(client), _) => self.on_outcome(client, applied),
+                (None, Some(id)) => self.context.reply_to_forwarder(id, applied),
+                (None, None) => {}
+            };
         }
         if let ReplyDetail::Sequel(sequel, request) = &client.detail
             && let Some(order) = choose_next_order(*sequel, &outcome)
